@@ -259,12 +259,12 @@ test-long: build-scenarios ## what takes too long for CI: the scenarios that run
 	$(CARGO) test --locked --workspace --all-features --test busy_demo -- --nocapture
 
 .PHONY: test-changes
-test-changes: build-scenarios ## every change of the spec and every operation, on each kind of cluster, under work (ARGS=changes_cookies plays one kind, ROWS="router.cookie Drain" some rows, FROM=0.4.0 that version)
+test-changes: build-scenarios ## every change of the spec and every operation, on each kind of cluster, under work (ARGS=changes_cookies plays one kind, ROWS="router.cookie Drain" some rows, FROM=0.7.0 that version)
 	@$(if $(FROM),from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && SLOTMESH_UPGRADE_FROM=$$from) \
 	SLOTMESH_ROWS="$(ROWS)" $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),changes)
 
 .PHONY: test-peers
-test-peers: build-scenarios ## slow, busy and missing parts, with SlotMesh and beside what its users have today (ARGS=peers_notes plays one application, ROWS="slow-store" some rows, FROM=0.5.0 that version)
+test-peers: build-scenarios ## slow, busy and missing parts, with SlotMesh and beside what its users have today (ARGS=peers_notes plays one application, ROWS="slow-store" some rows, FROM=0.7.0 that version)
 	@$(if $(FROM),from=$$(e2e/released/build "$(FROM)" "$(TARGET)/releases") && SLOTMESH_UPGRADE_FROM=$$from) \
 	SLOTMESH_ROWS="$(ROWS)" $(CARGO) test $(ON_PROCESS_NODES) -- $(or $(ARGS),peers)
 
@@ -309,20 +309,20 @@ bench-main: build ## measure detection and cost of agents, about 7 min; with ARG
 bench-apps: build ## measure failover where pods own the slots, about 6 min (ARGS as above)
 	@$(WITH_BASE) $(E2E) bench apps $(ARGS)
 
-bench-router: build ## measure the router beside nginx and HAProxy, about 60 min (ARGS as above; BASE=0.3.0 measures the parts cost, reuse, instructions, kills, nodes and outages for that version too)
+bench-router: build ## measure the router beside nginx and HAProxy, about 60 min (ARGS as above; BASE=0.7.0 measures the parts cost, reuse, instructions, kills, nodes and outages for that version too)
 	@$(WITH_BASE) $(E2E) bench router $(ARGS)
 
-bench-balance: build ## measure how slots and skewed load are divided, about 9 min (ARGS as above; BASE=50aca28c measures the part skewed for that commit too)
+bench-balance: build ## measure how slots and skewed load are divided, about 9 min (ARGS as above; BASE=0.7.0 measures the part skewed for that commit too)
 	@$(CARGO) build --release --locked $(PROGRAMS) -p slotmesh-sim --bin autoscaler-day --bin skewed-load
 	@export SIMULATOR=skewed-load; $(WITH_BASE) $(E2E) bench balance $(ARGS)
 
 bench-valkey: build ## measure what stock clients of a Valkey cluster notice, with and without replicas, about 23 min (ARGS as above)
 	@$(E2E) bench valkey $(ARGS)
 
-bench-ownership: build ## measure how long no pod acts for a slot in Exclusive mode, about 20 min (ARGS as above; BASE=0.3.0 measures faults and rollouts for that version too)
+bench-ownership: build ## measure how long no pod acts for a slot in Exclusive mode, about 20 min (ARGS as above; BASE=0.7.0 measures faults and rollouts for that version too)
 	@$(WITH_BASE) $(E2E) bench ownership $(ARGS)
 
-bench-operator: build ## measure the operator on Kubernetes, about 25 min (ARGS as above; BASE=0.3.0 measures the part clusters for that version too)
+bench-operator: build ## measure the operator on Kubernetes, about 25 min (ARGS as above; BASE=0.7.0 measures the part clusters for that version too)
 	@$(WITH_BASE) $(E2E) bench operator $(ARGS)
 
 .PHONY: bench-scale
@@ -333,7 +333,7 @@ SCALE_PROGRAMS = $(addprefix --bin ,slotmesh-agent slotmesh-router slotmesh-oper
 
 # With ARGS the live parts that they name, else the simulated ones as well. Both run whatever the other misses, and the
 # last failure is the exit code.
-bench-mesh: build ## measure failure detection, live beside its peers (about 70 min) and simulated (about 5 hours); write target/report/mesh.json (ARGS as above; BASE=0.3.0 measures the part cost for that version too)
+bench-mesh: build ## measure failure detection, live beside its peers (about 70 min) and simulated (about 5 hours); write target/report/mesh.json (ARGS as above; BASE=0.7.0 measures the part cost for that version too)
 	@trap 'exit 130' INT; code=0; $(WITH_BASE) $(E2E) bench mesh $(ARGS) || code=$$?; \
 	$(if $(ARGS),,$(SIM) bench || code=$$?;) exit $$code
 

@@ -8,7 +8,6 @@ theme: {name: readthedocs, highlightjs: false}
 extra_css: [docs/site.css]
 exclude_docs: |
   !.*
-  /e2e/charts/*/
 not_in_nav: |
   *.md
   !/docs/*.md

@@ -212,9 +212,7 @@ spec:
                 minimum: 0.0
                 type: integer
               folders:
-                description: |-
-                  Identity of each pod's Valkey server. Set only with Valkey, once all members support wire
-                  version 5.
+                description: Identity of each pod's Valkey server. Set only with Valkey.
                 nullable: true
                 properties:
                   everyPodHasDisk:
@@ -443,9 +441,9 @@ spec:
                 - seal
                 type: object
               ownership:
-                description: |-
-                  Fencing tokens, and settings for probes and leases. Unset while any member supports only
-                  wire version 1.
+                description: >-
+                  Fencing tokens, and settings for probes and leases. Unset in a record of wire
+                  version 1.
                 nullable: true
                 properties:
                   leases:

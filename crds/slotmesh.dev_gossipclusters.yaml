@@ -657,7 +657,11 @@ spec:
                     nullable: true
                     type: boolean
                   connectionReuse:
-                    description: Which requests may share an HTTP/1.1 connection to an owner.
+                    description: |-
+                      Which requests may share an HTTP/1.1 connection to an owner. PerClient, the default, gives
+                      each client connection its own, and closes it after a request with a body. Always shares
+                      them among all clients, which saves CPU. Use it only if the owners read every request body
+                      and never respond twice, or one user can receive another's data.
                     enum:
                     - PerClient
                     - Always

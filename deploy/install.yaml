@@ -291,9 +291,7 @@ spec:
                 minimum: 0
                 type: integer
               folders:
-                description: |-
-                  Identity of each pod's Valkey server. Set only with Valkey, once all members support wire
-                  version 5.
+                description: Identity of each pod's Valkey server. Set only with Valkey.
                 nullable: true
                 properties:
                   everyPodHasDisk:
@@ -533,9 +531,8 @@ spec:
                 - seal
                 type: object
               ownership:
-                description: |-
-                  Fencing tokens, and settings for probes and leases. Unset while any member supports only
-                  wire version 1.
+                description: Fencing tokens, and settings for probes and leases. Unset
+                  in a record of wire version 1.
                 nullable: true
                 properties:
                   leases:
@@ -1499,8 +1496,11 @@ spec:
                     nullable: true
                     type: boolean
                   connectionReuse:
-                    description: Which requests may share an HTTP/1.1 connection to
-                      an owner.
+                    description: |-
+                      Which requests may share an HTTP/1.1 connection to an owner. PerClient, the default, gives
+                      each client connection its own, and closes it after a request with a body. Always shares
+                      them among all clients, which saves CPU. Use it only if the owners read every request body
+                      and never respond twice, or one user can receive another's data.
                     enum:
                     - PerClient
                     - Always

@@ -300,7 +300,7 @@ impl Member {
             self.load_ticks = 0;
             report = self.shared.loads.report(Instant::now(), map);
         }
-        report.problems = self.shared.servers.problems(map.protocol.wire_version);
+        report.problems = self.shared.servers.problems();
         report.servers = self.shared.servers.reports();
         report.memory = self.shared.servers.memory();
         if is_due || report != self.report {

@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hyper::Request;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper::body::Bytes;
 use slotmesh_watch::reader::{Event, Line, Reader, SILENCE_MAX};
+use slotmesh_watch::request::send;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -178,16 +178,11 @@ impl Follower {
     async fn watch(&mut self, member: SocketAddr) -> Result<(), Failure> {
         let mut is_first = self.shared.table().cell(&self.cell).is_none();
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(member)).await??;
-        let (mut sender, connection) = http1::handshake::<_, String>(TokioIo::new(stream)).await?;
-        // Errors of the connection surface in the body.
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let request = Request::get("/v1/map?watch=true&follower=true")
-            .header("host", member.to_string())
-            .body(String::new())?;
-        let response = timeout(SILENCE_MAX, sender.send_request(request)).await??;
-        if !response.status().is_success() {
-            return Err(response.status().to_string().into());
-        }
+        let (host, request) = (
+            member.to_string(),
+            Request::get("/v1/map?watch=true&follower=true"),
+        );
+        let response = timeout(SILENCE_MAX, send(stream, &host, request, Bytes::new())).await??;
         let mut reader = Reader::new(response);
         while let Some(line) = reader.next().await? {
             self.apply(line)?;

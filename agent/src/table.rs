@@ -58,8 +58,6 @@ pub(crate) struct Cell {
     stated: Arc<[Claim]>,
     /// The claims that won.
     pub(crate) claims: Vec<Claim>,
-    /// The slots of all its maps that this agent has seen. A client may remember any of those maps.
-    has_had: SlotSet,
     /// Its line in a watch, encoded once for all clients.
     line: OnceLock<Bytes>,
 }
@@ -253,15 +251,10 @@ impl Table {
             .as_ref()
             .is_none_or(|known| known.map.version() <= map.version())
         {
-            let mut has_had = map.slots();
-            if let Some(known) = &before {
-                has_had = has_had.union(&known.has_had);
-            }
             self.cells.retain(|cell| cell.map.cell != map.cell);
             self.cells.push(Arc::new(Cell {
                 stated: claim::claims(&map).into(),
                 claims: before.map(|known| known.claims.clone()).unwrap_or_default(),
-                has_had,
                 map,
                 line: OnceLock::new(),
             }));
@@ -348,7 +341,6 @@ impl Table {
                     map: cell.map.clone(),
                     stated: cell.stated.clone(),
                     claims,
-                    has_had: cell.has_had.clone(),
                     line: OnceLock::new(),
                 });
             }

@@ -1,13 +1,14 @@
 //! Reads GossipClusters and their records, and finds the cluster that a user means.
 
 use futures::{StreamExt, TryStreamExt};
-use kube::api::ListParams;
+use kube::api::{ListParams, Patch, PatchParams};
+use serde_json::Value;
 use slotmesh_api::names::LABEL_CLUSTER_UID;
 use slotmesh_api::{GossipCell, GossipCluster};
 use slotmesh_planner::in_force::in_force;
 use slotmesh_planner::some;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, FIELD_MANAGER};
 use crate::failure::Failure;
 
 /// Clusters that are read concurrently. The limit spares the API server.
@@ -44,6 +45,27 @@ pub async fn list(
 /// If there is none, or if there are several and none is named.
 pub async fn find(connection: &Connection, name: Option<&str>) -> Result<GossipCluster, Failure> {
     choose(list(connection, false).await?, name, &connection.namespace)
+}
+
+/// Changes a cluster by a merge patch, and returns the result.
+///
+/// # Errors
+/// If it cannot be changed.
+pub async fn patch(
+    connection: &Connection,
+    cluster: &GossipCluster,
+    patch: Value,
+) -> Result<GossipCluster, Failure> {
+    let (namespace, name) = place(cluster);
+    let what = format!("change the GossipCluster {name}");
+    let can_i = format!("patch gossipclusters.slotmesh.dev -n {namespace}");
+    let parameters = PatchParams {
+        field_manager: Some(FIELD_MANAGER.to_owned()),
+        ..PatchParams::default()
+    };
+    let (clusters, patch) = (connection.api(false), Patch::Merge(patch));
+    let patched = clusters.patch(name, &parameters, &patch);
+    connection.call(&what, &can_i, patched).await
 }
 
 /// Chooses among all clusters of a namespace.

@@ -1,15 +1,15 @@
-//! The connection to the API server, chosen as kubectl chooses it.
+//! The connection to the API server.
 
-mod kubeconfig;
 mod proxy;
-mod proxy_variables;
 
 use std::fmt::Debug;
+use std::io::ErrorKind::NotFound;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::NamespaceResourceScope;
-use kube::{Api, Client, Resource};
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
+use kube::{Api, Client, Config, Resource};
 use serde::de::DeserializeOwned;
 
 use crate::failure::Failure;
@@ -71,27 +71,23 @@ impl ConnectionArguments {
     /// # Errors
     /// If the kubeconfig cannot be read, or names no usable cluster.
     pub async fn connect(&self) -> Result<Connection, Failure> {
-        let loaded = kubeconfig::load(self.kubeconfig.as_deref(), self.context.as_deref());
-        let (mut config, proxy) = loaded.await?;
+        let mut config = self.config().await?;
         config.connect_timeout = Some(CONNECT_TIMEOUT);
-        // kube takes HTTPS_PROXY for every server.
-        config.proxy_url = None;
-        let proxy = proxy.or_else(|| proxy_variables::proxy_for(&config.cluster_url, variable));
         let mut server = config.cluster_url.to_string();
+        // Only its host is shown, because its URL may contain a password.
+        if let Some(proxy) = config.proxy_url.as_ref().and_then(|url| url.host()) {
+            server = format!("{server} (through the proxy {proxy})");
+        }
         let named = self.namespace.clone().filter(|name| !name.is_empty());
         let is_namespace_named = named.is_some();
         let namespace = named.unwrap_or_else(|| config.default_namespace.clone());
-        let client = match proxy {
-            None => Client::try_from(config).map_err(kubeconfig::unusable)?,
-            Some(proxy) => {
-                let (client, address) = proxy::client(&config, &proxy).map_err(|error| {
-                    Failure::new(format!("cannot connect through the proxy: {error}"))
-                        .next("check the kubeconfig, its proxy-url, and HTTPS_PROXY")
-                })?;
-                server = format!("{server} (through the proxy {address})");
-                client
+        let client = Client::try_from(config).map_err(|error| match error {
+            kube::Error::ProxyProtocolUnsupported { .. } => {
+                Failure::new(format!("cannot connect to {server}"))
+                    .next("begin the proxy's URL with http://, https:// or socks5://")
             }
-        };
+            other => unusable(&other),
+        })?;
         Ok(Connection {
             client,
             namespace,
@@ -99,6 +95,52 @@ impl ConnectionArguments {
             server,
         })
     }
+
+    async fn config(&self) -> Result<Config, Failure> {
+        let kubeconfig = match &self.kubeconfig {
+            Some(file) => Kubeconfig::read_from(file),
+            None => Kubeconfig::read(),
+        };
+        let options = KubeConfigOptions {
+            context: self.context.clone(),
+            ..KubeConfigOptions::default()
+        };
+        match kubeconfig {
+            Ok(kubeconfig) => {
+                let named_proxy = proxy::named_in(&kubeconfig, self.context.as_deref());
+                let mut config = Config::from_custom_kubeconfig(kubeconfig, &options)
+                    .await
+                    .map_err(|error| unusable(&error))?;
+                config.proxy_url = named_proxy
+                    .or_else(|| proxy::from_environment(&config.cluster_url))
+                    .map(|url| url.parse::<hyper::Uri>())
+                    .transpose()
+                    .map_err(|error| unusable(&error))?;
+                Ok(config)
+            }
+            // Only a missing file, so that a broken kubeconfig never leads to another cluster.
+            Err(error)
+                if is_missing(&error) && self.kubeconfig.is_none() && self.context.is_none() =>
+            {
+                Config::incluster().map_err(|_| unusable(&error))
+            }
+            Err(error) => Err(unusable(&error)),
+        }
+    }
+}
+
+fn is_missing(error: &KubeconfigError) -> bool {
+    matches!(error, KubeconfigError::FindPath)
+        || matches!(error, KubeconfigError::ReadConfig(cause, _) if cause.kind() == NotFound)
+}
+
+fn unusable(error: &dyn std::error::Error) -> Failure {
+    let cause = match (error.to_string(), root(error)) {
+        (error, root) if error.contains(&root) => error,
+        (error, root) => format!("{error}: {root}"),
+    };
+    Failure::new(format!("cannot use the kubeconfig: {cause}"))
+        .next("kubectl config get-contexts, or name a file with --kubeconfig")
 }
 
 impl Connection {
@@ -138,11 +180,6 @@ impl Connection {
             .next("kubectl cluster-info")),
         }
     }
-}
-
-/// A variable of the environment, unless it is empty.
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// The root cause of an error. The errors above it only name layers of the client.

@@ -43,8 +43,7 @@ pub fn now() -> Timestamp {
     "2026-01-01T10:00:00Z".parse().unwrap()
 }
 
-/// The cluster of [`stored`] at wire version 3, with `rooms-1` in cell `a` and `rooms-2` in cell
-/// `b`.
+/// The cluster of [`stored`], with `rooms-1` in cell `a` and `rooms-2` in cell `b`.
 pub fn two_cells() -> [GossipCell; 2] {
     let whole = stored().records.remove(0).spec;
     [("a", "b", "0-7999"), ("b", "a", "8000-16383")].map(|(name, other, slots)| {
@@ -52,7 +51,6 @@ pub fn two_cells() -> [GossipCell; 2] {
         spec.members
             .retain(|member| member.owners.iter().any(|owner| owner.slots == slots));
         spec.slots = slots.to_owned();
-        spec.protocol.wire_version = 3;
         spec.directory = vec![slotmesh_api::CellDirectoryEntry {
             cell: other.to_owned(),
             slots: String::new(),

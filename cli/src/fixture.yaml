@@ -45,7 +45,7 @@ records:
       era: 0
       epoch: 1767258007
       slots: 0-16383
-      protocol: {wireVersion: 2, mode: Affinity, heartbeatIntervalMilliseconds: 200, observers: 10, verdictPercent: 50}
+      protocol: {wireVersion: 6, mode: Affinity, heartbeatIntervalMilliseconds: 200, observers: 10, verdictPercent: 50}
       seal: AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=
       members:
         - name: rooms-agent-a

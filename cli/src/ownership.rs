@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use slotmesh_api::{CellOwner, GossipCell};
-use slotmesh_map::map::WIRE_VERSION_WITH_TRANSFERS;
 use slotmesh_map::slot::{Slot, SlotSet};
 
 use crate::failure::Failure;
@@ -39,8 +38,6 @@ pub struct Replica {
 pub struct Cell {
     pub name: String,
     pub epoch: i64,
-    /// Its agents and its operator can move slots to other cells.
-    pub can_transfer: bool,
     pub slots: SlotSet,
     /// Owners in the order of the record.
     pub owners: Vec<Owner>,
@@ -112,7 +109,6 @@ fn read_cell(record: &GossipCell) -> Result<Cell, Failure> {
     Ok(Cell {
         name: name_of(record).to_owned(),
         epoch: record.spec.epoch,
-        can_transfer: record.spec.protocol.wire_version >= i32::from(WIRE_VERSION_WITH_TRANSFERS),
         slots: slots(&record.spec.slots)?,
         owners,
         held,

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use kube::Api;
-use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use slotmesh_api::GossipCluster;
 
 use crate::CommandResult;
 use crate::clusters::{self, place};
-use crate::connection::{Connection, FIELD_MANAGER};
+use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::screen::{Line, Screen, Style};
 use crate::waiting::{Waiting, until};
@@ -36,16 +35,8 @@ pub async fn run(
     let cluster = clusters::find(connection, arguments.cluster.as_deref()).await?;
     let (namespace, name) = place(&cluster);
     let api: Api<GossipCluster> = connection.api(false);
-    let patch = Patch::Merge(json!({"spec": {"paused": paused}}));
-    let parameters = PatchParams {
-        field_manager: Some(FIELD_MANAGER.to_owned()),
-        ..PatchParams::default()
-    };
-    let what = format!("change the GossipCluster {name}");
-    let can_i = format!("patch gossipclusters.slotmesh.dev -n {namespace}");
-    let patched = api.patch(name, &parameters, &patch);
-    let generation = connection
-        .call(&what, &can_i, patched)
+    let patch = json!({"spec": {"paused": paused}});
+    let generation = clusters::patch(connection, &cluster, patch)
         .await?
         .metadata
         .generation;

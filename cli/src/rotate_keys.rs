@@ -3,14 +3,13 @@
 use std::time::{Duration, Instant};
 
 use kube::Api;
-use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use slotmesh_api::names::ANNOTATION_ROTATE_KEYS;
 use slotmesh_api::{GossipCluster, KeyRotationStatus, KeyRotationStep};
 
 use crate::CommandResult;
 use crate::clusters::{self, place};
-use crate::connection::{Connection, FIELD_MANAGER};
+use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::screen::{Line, Screen, Style};
 use crate::waiting::{Waiting, until};
@@ -43,15 +42,7 @@ pub async fn run(
     let api: Api<GossipCluster> = connection.api(false);
     let request = format!("{:.3}", jiff::Timestamp::now());
     let patch = json!({"metadata": {"annotations": {ANNOTATION_ROTATE_KEYS: request}}});
-    let parameters = PatchParams {
-        field_manager: Some(FIELD_MANAGER.to_owned()),
-        ..PatchParams::default()
-    };
-    let what = format!("change the GossipCluster {name}");
-    let can_i = format!("patch gossipclusters.slotmesh.dev -n {namespace}");
-    let patch = Patch::Merge(patch);
-    let patched = api.patch(name, &parameters, &patch);
-    let before = rotation(connection.call(&what, &can_i, patched).await?);
+    let before = rotation(clusters::patch(connection, &cluster, patch).await?);
     let earlier = before.iter().map(|rotation| rotation.request.as_str());
     let earlier = earlier.chain(cluster.key_rotation_request());
     let mut request = Request {
@@ -120,9 +111,7 @@ pub async fn run(
             follow,
         ),
         None => (
-            "the rotation has not started. It requires a running operator and CRDs of version \
-             0.4.0 or later"
-                .to_owned(),
+            "the rotation has not started. Check that the operator is running".to_owned(),
             "kubectl slotmesh doctor".to_owned(),
         ),
     };

@@ -3,6 +3,7 @@
 
 use std::io::{IsTerminal, Write};
 
+use jiff::Timestamp;
 use terminal_size::{Height, Width, terminal_size_of};
 
 /// What a text means. Red is kept for what a person must do something about.
@@ -213,6 +214,18 @@ pub fn clean(text: &str) -> String {
         .map(spaced)
         .filter(|letter| !is_control(letter))
         .collect()
+}
+
+/// How long ago something was, in its largest unit.
+#[must_use]
+pub fn age(since: Timestamp, now: Timestamp) -> String {
+    let seconds = now.duration_since(since).as_secs().max(0);
+    match seconds {
+        0..=119 => format!("{seconds} s"),
+        120..=7199 => format!("{} min", seconds / 60),
+        7200..=172_799 => format!("{} h", seconds / 3600),
+        _ => format!("{} d", seconds / 86400),
+    }
 }
 
 #[cfg(test)]

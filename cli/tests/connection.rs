@@ -1,5 +1,5 @@
-//! The program connects where kubectl does. One server on loopback plays the proxies and the API
-//! server behind them.
+//! The program connects where the kubeconfig says. One server on loopback plays the proxies and the
+//! API server behind them.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -59,7 +59,6 @@ contexts: [{{name: a, context: {{cluster: a, user: a, namespace: team}}}}]
 current-context: a"
     );
     std::fs::write(folder.path().join("config"), config.replace("HERE", &here)).unwrap();
-    std::fs::write(folder.path().join("unset"), "current-context: ''").unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_kubectl-slotmesh"))
         .args(arguments.split(' '))
         .current_dir(folder.path())
@@ -81,15 +80,11 @@ fn it_reaches_the_api_server() {
     let by = |scheme| format!("{behind}, proxy-url: '{scheme}://HERE'");
     let tunnel = "CONNECT api.test:6443";
     for (cluster, variables, first) in [
-        (direct, vec![("KUBECONFIG", "missing::unset:config")], LIST),
-        (
-            direct,
-            vec![("HTTPS_PROXY", "http://HERE"), ("NO_PROXY", "127.0.0.1,")],
-            LIST,
-        ),
+        (direct, vec![], LIST),
+        (direct, vec![("HTTPS_PROXY", "http://HERE")], LIST),
         (
             behind,
-            vec![("http_proxy", "HERE"), ("NO_PROXY", "127.0.0.1")],
+            vec![("https_proxy", "http://HERE"), ("NO_PROXY", "127.0.0.1")],
             tunnel,
         ),
         (&by("http"), vec![("NO_PROXY", "*")], tunnel),
@@ -109,23 +104,31 @@ fn the_password_of_a_proxy_is_sent_and_never_shown() {
         run(
             "status",
             "server: 'http://api.test:80'",
-            &[("HTTP_PROXY", proxy)],
+            &[("HTTPS_PROXY", proxy)],
         )
     };
-    // me:p@ss
-    assert!(with("http://me:p%40ss@HERE").contains("Basic bWU6cEBzcw=="));
+    // me:pass
+    assert!(with("http://me:pass@HERE").contains("Basic bWU6cGFzcw=="));
     let said = with("ftp://me:secret@HERE");
-    assert!(said.contains("ftp") && !said.contains("secret"), "{said}");
+    assert!(
+        said.contains("socks5://") && !said.contains("secret"),
+        "{said}"
+    );
 }
 
 #[test]
-fn without_a_kubeconfig_it_turns_to_the_pod() {
-    let none = ("KUBECONFIG", "missing");
-    assert!(run("status", "", &[none]).contains("there is none"));
-    // The port is missing, so it gets no further even where this test runs in a pod.
-    let in_pod = [none, ("KUBERNETES_SERVICE_HOST", "127.0.0.1")];
-    assert!(run("status", "", &in_pod).contains("ServiceAccount"));
-    assert!(run("status --kubeconfig missing", "", &in_pod).contains("cannot use the kubeconfig"));
+fn what_is_wrong_with_the_kubeconfig_or_the_proxy_settings_is_named() {
+    let said = run("status", "", &[("KUBECONFIG", "missing")]);
+    assert!(
+        said.contains("cannot use the kubeconfig") && said.contains("missing"),
+        "{said}"
+    );
+    let variables = [("HTTPS_PROXY", "http://HERE"), ("NO_PROXY", "a.test,")];
+    let said = run("status", "server: 'http://HERE'", &variables);
+    assert!(
+        said.contains("NO_PROXY") && said.contains("empty"),
+        "{said}"
+    );
 }
 
 #[test]

@@ -175,7 +175,7 @@ type leases struct {
 	changed chan struct{} // Something may have to be given back.
 	wakeup  chan struct{} // Closed at the next map or grant. It is nil until somebody waits for that.
 
-	acknowledgeAt  atomic.Pointer[string] // As the last line named it. Agents of the earlier release name none.
+	acknowledgeAt  atomic.Pointer[string] // As the last line named it.
 	unacknowledged chan struct{}
 
 	// Only the goroutine that follows the map uses this.

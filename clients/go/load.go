@@ -14,8 +14,6 @@ import (
 const (
 	costMax     = 1e12 // Agents refuse more for a slot.
 	loadTimeout = 3 * time.Second
-	// Agents of the earlier release take no load. They get only each 12th batch, which is one a minute.
-	loadSkippedBatches = 11
 )
 
 // load is what keys have cost, by slot.
@@ -23,9 +21,8 @@ type load struct {
 	mutex sync.Mutex
 	costs map[int]float64 // Since the last batch.
 
-	// Only the goroutine that sends batches uses these.
-	failed        map[int]float64 // The last batch that failed, for one more try.
-	batchesToSkip int             // Batches to drop before an agent without /v1/load is asked again.
+	// Only the goroutine that sends batches uses this.
+	failed map[int]float64 // The last batch that failed, for one more try.
 }
 
 // Record reports what a key has cost, so that the operator can balance slots by load. The unit is yours, if a busy pod
@@ -63,10 +60,6 @@ func (c *Client) sendBatch() {
 	costs := c.load.costs
 	c.load.costs = nil
 	c.load.mutex.Unlock()
-	if c.load.batchesToSkip > 0 {
-		c.load.batchesToSkip--
-		return
-	}
 	batch := c.load.failed
 	if batch == nil {
 		batch = map[int]float64{}
@@ -78,11 +71,7 @@ func (c *Client) sendBatch() {
 	if len(batch) == 0 {
 		return
 	}
-	switch c.postLoad(batch) {
-	case http.StatusNoContent:
-	case http.StatusNotFound:
-		c.load.batchesToSkip = loadSkippedBatches
-	default:
+	if c.postLoad(batch) != http.StatusNoContent {
 		c.load.failed = costs
 	}
 }

@@ -95,20 +95,3 @@ func TestFailedLoadIsSentOnceMore(t *testing.T) {
 	client.sendBatch()
 	expectLoads(t, again, `{"slots":{"12182":5}}`)
 }
-
-// Agents of the earlier release know no /v1/load.
-func TestAgentWithoutLoadIsAskedOnceAMinute(t *testing.T) {
-	agents := newAgents(t)
-	agent := agents.start("agents:7402")
-	client := agents.loadClient("")
-	agent.loadStatus.Store(http.StatusNotFound)
-	for batch := 1; batch <= 26; batch++ {
-		if batch == 25 {
-			agent.loadStatus.Store(http.StatusNoContent)
-		}
-		client.Record("foo", float64(batch))
-		client.sendBatch()
-	}
-	expectLoads(t, agent,
-		`{"slots":{"12182":1}}`, `{"slots":{"12182":13}}`, `{"slots":{"12182":25}}`, `{"slots":{"12182":26}}`)
-}

@@ -89,7 +89,6 @@ type table struct {
 type claim struct {
 	address string
 	token   uint64
-	isEpoch bool // Agents of the earlier release send no tokens, so the map's epoch is the token.
 	isMine  bool
 	move    *Move
 }
@@ -413,8 +412,7 @@ func (c *Client) take(line []byte) error {
 		c.running.Add(1)
 		go c.runLeases()
 	}
-	// The first map names the other cells, and their maps follow at once. Agents of the earlier release do not send them,
-	// so a bookmark will do.
+	// The first map names the other cells, and their maps follow at once. If one does not, a bookmark will do.
 	if len(cells) > len(next.Directory) {
 		c.setReady()
 	}
@@ -476,7 +474,7 @@ func (c *Client) publish(cells map[string]*cell, cause *cell) error {
 			if err := eachSlot(owner.Slots, &slotsLeft, func(slot int) {
 				token := cmp.Or(tokens[slot], cell.Epoch)
 				if known := &next.slots[slot]; known.address == "" || token > known.token {
-					*known = claim{owner.Address, token, tokens[slot] == 0, isMine, moves[slot]}
+					*known = claim{owner.Address, token, isMine, moves[slot]}
 				}
 			}); err != nil {
 				return err
@@ -557,7 +555,7 @@ func eachSlot(text string, left *int, do func(slot int)) error {
 func (t *table) changes(next *table) (gained, lost []int) {
 	for slot := range slotCount {
 		was, is := &t.slots[slot], &next.slots[slot]
-		isSame := t.cluster == next.cluster && (was.token == is.token || was.isEpoch || is.isEpoch)
+		isSame := t.cluster == next.cluster && was.token == is.token
 		if was.isMine && !(is.isMine && isSame) {
 			lost = append(lost, slot)
 		}

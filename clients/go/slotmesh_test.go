@@ -121,8 +121,7 @@ func TestOnChangeWithoutTokens(t *testing.T) {
 	agent.send(withTokens(7, "1-3", "1-3", 5), "")
 	expect("[1 2 3] [] 7")
 	goOn <- struct{}{}
-	// An agent of the earlier release sends no tokens: what stays is no change.
-	agent.send(line("MODIFIED", mapOf("a", 12, "1", "1-4")), "")
+	agent.send(withTokens(12, "1-4", "1-3", 5, "4", 12), "")
 	expect("[4] [] 12")
 	goOn <- struct{}{}
 }

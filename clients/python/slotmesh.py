@@ -29,7 +29,6 @@ MAX_LINE_BYTES = 16 << 20  # a map of 1000 members has 600 KB
 MAX_CELLS = 256  # a cluster has at most 64
 MAX_COST = 1e12  # agents refuse more for a slot
 LOAD_SECONDS = 5  # between two batches
-LOAD_PAUSE = 12  # an agent of the earlier release takes no load: it gets only each 12th batch, one a minute
 FOLLOWER_SILENCE_SECONDS = 2  # of an agent that has promised a line each second
 MAP_LAG_SECONDS = 1  # by so much a router may have a new map earlier than this client
 FIRST_RESPONSE_SECONDS = 1  # how long calls wait for the first leases of a process, or the first map after a fork
@@ -495,7 +494,6 @@ class SlotMesh:
         self._reported: dict[int, tuple[str, int]] = {}  # what on_change knows
         self._dormant = False  # a forked child that has not used this yet, or the loop was closed since the last use
         self._has_lost_loop = False  # on_change needs an event loop that is closed
-        self._spared = 0  # batches that are dropped before an agent that takes none is asked again
         self._ready, self._changed, self._closed = threading.Event(), threading.Event(), threading.Event()
         if on_change:
             self._need_me()
@@ -918,30 +916,25 @@ class SlotMesh:
     def _send_batch(self) -> None:
         with self._costs_lock:
             costs, self._costs = self._costs or {}, {}
-        if self._spared:
-            self._spared -= 1
-            return
         batch = {**self._failed, **costs}
         for number in self._failed.keys() & costs.keys():
             batch[number] = min(MAX_COST, self._failed[number] + costs[number])
         if not batch:
             return
         try:
-            self._spared = 0 if self._post_load(batch) else LOAD_PAUSE - 1
+            self._post_load(batch)
             self._failed = {}
         except Exception as error:  # as in the watch
             log.log(logging.DEBUG if self._failed else logging.WARNING, "an agent did not take the load: %r", error)
             self._failed = costs
 
-    def _post_load(self, batch: dict[int, float]) -> bool:
-        """False if the agent is of the earlier release, which takes no load."""
+    def _post_load(self, batch: dict[int, float]) -> None:
         with contextlib.closing(http.client.HTTPConnection(*self._agent, timeout=3)) as connection:
             connection.request("POST", "/v1/load", json.dumps({"slots": batch}),
                                {"Content-Type": "application/json", "Connection": "close"})
             response = connection.getresponse()
-            if response.status not in (204, 404):
+            if response.status != 204:
                 raise ValueError(f"status {response.status}: {response.read(300)!r}")
-            return response.status == 204
 
 
 def _enter_child() -> None:

@@ -7,7 +7,6 @@ local TRANSIENT = {
   OwnersWithoutAgent = true,
   ReplicaMissing = true,
   RoutersOutdated = true,
-  CellsIsolated = true,
 }
 
 local status = obj.status or {}

@@ -42,7 +42,6 @@ local cases = {
   { "Progressing", "SlotsUnserved", cluster({ Ready = "SlotsUnserved" }) },
   { "Progressing", "RollingOut", cluster({ Reconciling = "RollingOut" }) },
   { "Progressing", "RollingOut", cluster({ Reconciling = "RollingOut", Degraded = "RoutersOutdated" }) },
-  { "Progressing", "CellsIsolated", cluster({ Degraded = "CellsIsolated" }) },
   { "Progressing", "OwnersWithoutAgent", cluster({ Degraded = "OwnersWithoutAgent" }) },
   { "Progressing", "ReplicaMissing", cluster({ Degraded = "ReplicaMissing" }) },
   { "Healthy", "AllSlotsServed: about Ready", cluster({}) },

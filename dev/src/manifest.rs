@@ -1,6 +1,6 @@
 //! Finds the GossipCluster and its Deployment in the user's YAML.
 
-use std::io::Read;
+use std::io::{self, Read};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
@@ -40,32 +40,18 @@ pub(crate) struct Manifest {
     stored: Value,
 }
 
-/// Reads a file, or stdin for `-`. Like kubectl, it accepts the UTF-16 that PowerShell writes.
+/// Reads a file, or stdin for `-`.
 pub(crate) fn read(path: &str) -> Result<String> {
-    let mut bytes = Vec::new();
-    match path {
-        "-" => std::io::stdin().take(FILE_MAX).read_to_end(&mut bytes)?,
-        _ => std::fs::File::open(path)?
-            .take(FILE_MAX)
-            .read_to_end(&mut bytes)?,
+    let text = match path {
+        "-" => io::read_to_string(io::stdin().take(FILE_MAX)),
+        _ => io::read_to_string(std::fs::File::open(path)?.take(FILE_MAX)),
     };
+    let text = text.map_err(|error| anyhow!("{error}; a manifest is a file of UTF-8 text"))?;
     ensure!(
-        (bytes.len() as u64) < FILE_MAX,
+        (text.len() as u64) < FILE_MAX,
         "the file has 16 MiB or more"
     );
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&Vec::from_iter(
-            bytes.as_chunks().0.iter().copied().map(unit),
-        ))
-        .ok()
-    };
-    let text = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes).ok(),
-    };
-    let text = text.context("the file is not text; save it as UTF-8")?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    Ok(text)
 }
 
 /// The manifest for which `--key` is short.

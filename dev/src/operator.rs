@@ -15,7 +15,6 @@ use slotmesh_api::{AgentSpec, GossipCluster, RouterSpec, names};
 use slotmesh_map::identity::{Keypair, Uid};
 use slotmesh_map::seal::SealKey;
 use slotmesh_operator::cells::{self, Shared};
-use slotmesh_operator::children::router::Release;
 use slotmesh_operator::children::{self, Child, Parent};
 use slotmesh_operator::interface::ca::CaKey;
 use slotmesh_operator::interface::{
@@ -97,7 +96,7 @@ impl Operator {
             named_loss: Vec::new(),
         };
         let store = Arc::new(Store::default());
-        let policy = watch::Sender::new(policy_of(cluster, Some(Release::Current)));
+        let policy = watch::Sender::new(policy_of(cluster));
         let routers = watch::Sender::new(None);
         let shared = Shared {
             local,
@@ -170,8 +169,7 @@ impl Operator {
         });
         self.routers
             .send_replace(cluster.spec.router.is_some().then_some(routers));
-        self.policy
-            .send_replace(policy_of(cluster, Some(Release::Current)));
+        self.policy.send_replace(policy_of(cluster));
         self.cells.update(
             &self.keys,
             cluster.heartbeat_interval_milliseconds().unsigned_abs(),
@@ -201,12 +199,7 @@ impl Operator {
                 pod_overrides: None,
                 ..spec
             };
-            let all = children::router::children(
-                &parent,
-                &spec,
-                cluster.keep_slots_in_use(),
-                Some(Release::Current),
-            )?;
+            let all = children::router::children(&parent, &spec, cluster.keep_slots_in_use())?;
             let deployment = all.into_iter().find(Child::is_deployment);
             template(
                 &deployment.context("no routers")?,

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::fs;
 use std::io::Read;
 use std::process::Stdio;
 
@@ -16,6 +15,8 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitStatus, wait};
 use nix::unistd::{Pid, setsid};
+use procfs::net::{self, TcpState};
+use procfs::process::{FDTarget, all_processes};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinSet;
@@ -98,16 +99,12 @@ pub(crate) struct Tree(Pid);
 
 impl Tree {
     fn processes(self) -> Vec<Pid> {
-        let family = |entry: fs::DirEntry| {
-            let pid = entry.file_name().to_str()?.parse().ok()?;
-            let stat = fs::read(entry.path().join("stat")).ok()?;
-            let stat = String::from_utf8_lossy(&stat);
-            let parent = stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?;
-            Some((Pid::from_raw(parent), Pid::from_raw(pid)))
-        };
         let mut children: BTreeMap<Pid, Vec<Pid>> = BTreeMap::new();
-        for (parent, child) in entries("/proc").filter_map(family) {
-            children.entry(parent).or_default().push(child);
+        // A process that ends meanwhile is left out.
+        let all = all_processes().into_iter().flatten().flatten();
+        for stat in all.filter_map(|process| process.stat().ok()) {
+            let siblings = children.entry(Pid::from_raw(stat.ppid)).or_default();
+            siblings.push(Pid::from_raw(stat.pid));
         }
         let (mut found, mut unvisited) = (Vec::new(), vec![self.0]);
         while let Some(parent) = unvisited.pop() {
@@ -125,32 +122,24 @@ impl Tree {
     }
 
     pub(crate) fn listening_ports(self) -> BTreeSet<u16> {
-        let files = self
+        let sockets: BTreeSet<u64> = self
             .processes()
             .into_iter()
-            .flat_map(|pid| entries(&format!("/proc/{pid}/fd")));
-        let links = files.filter_map(|file| fs::read_link(file.path()).ok());
-        let links = BTreeSet::from_iter(links.map(|link| link.display().to_string()));
-        let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
-        let port = |line: &str| match Vec::from_iter(line.split_whitespace()).as_slice() {
-            [_, local, _, "0A", _, _, _, _, _, inode, ..]
-                if links.contains(&format!("socket:[{inode}]")) =>
-            {
-                u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok()
-            }
-            _ => None,
-        };
-        tables
-            .iter()
+            .filter_map(|pid| procfs::process::Process::new(pid.as_raw()).ok()?.fd().ok())
             .flatten()
-            .flat_map(|table| table.lines())
-            .filter_map(port)
+            .filter_map(|file| match file.ok()?.target {
+                FDTarget::Socket(inode) => Some(inode),
+                _ => None,
+            })
+            .collect();
+        [net::tcp(), net::tcp6()]
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|socket| socket.state == TcpState::Listen && sockets.contains(&socket.inode))
+            .map(|socket| socket.local_address.port())
             .collect()
     }
-}
-
-fn entries(folder: &str) -> impl Iterator<Item = fs::DirEntry> + use<> {
-    fs::read_dir(folder).into_iter().flatten().flatten()
 }
 
 /// The main function of a guard. Returns the program's exit code, as a shell reports it.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use clap::{ArgAction, Parser, ValueEnum};
+use jiff::{Span, SpanRelativeTo};
 use slotmesh_api::names::PORT_JOIN;
 
 use crate::lease::{Times, TimesError};
@@ -253,21 +254,12 @@ fn key_sweep_interval(text: &str) -> Result<Duration, String> {
 
 /// Reads a number with a unit: 20s, 90m, 24h or 30d.
 fn duration(text: &str, min_seconds: u64, max_seconds: u64) -> Result<Duration, String> {
-    let expected = || "a number with a unit is expected, such as 20s, 90m, 24h or 30d".to_owned();
-    let (number, unit) = text
-        .char_indices()
-        .last()
-        .and_then(|(at, unit)| Some((text.get(..at)?, unit)))
-        .ok_or_else(expected)?;
-    let seconds = match unit {
-        's' => 1,
-        'm' => 60,
-        'h' => 3600,
-        'd' => DAY_SECONDS,
-        _ => return Err(expected()),
-    };
-    let number: u64 = number.parse().map_err(|_| expected())?;
-    let total = number.checked_mul(seconds).ok_or_else(expected)?;
+    let total = text
+        .parse::<Span>()
+        .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
+        .ok()
+        .and_then(|duration| u64::try_from(duration.as_secs()).ok())
+        .ok_or("a number with a unit is expected, such as 20s, 90m, 24h or 30d")?;
     if !(min_seconds..=max_seconds).contains(&total) {
         return Err(format!(
             "{total} s is out of range: {min_seconds} to {max_seconds} s are allowed"

@@ -261,7 +261,7 @@ async fn apply_secrets_and_children(
     report: &TaskReport,
     memory: &mut apply::drift::Memory,
 ) -> Applied {
-    let (Some(keys), Some(_)) = (&report.keys, &report.cells) else {
+    let (Some(keys), Some(cells)) = (&report.keys, &report.cells) else {
         // Agents could not join. Without an error, the reason is a pause from the start.
         let waiting = report.error.is_none().then(|| "the first map".to_owned());
         return Applied {
@@ -272,7 +272,8 @@ async fn apply_secrets_and_children(
     let mut restored = Vec::new();
     let restoring = context.keys.restore(id, &mut restored).await;
     notices::keys_restored(context, cluster, id, restored).await;
-    let mut applied = apply::children(context, cluster, id, keys, report, memory).await;
+    let mut applied =
+        apply::children(context, cluster, id, keys, cells, &report.labels, memory).await;
     applied.error = restoring.err().map(Error::from).or(applied.error);
     applied
 }

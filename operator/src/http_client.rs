@@ -6,19 +6,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Limited};
 use hyper::Request;
-use hyper::header::{AUTHORIZATION, HOST};
+use hyper::header::AUTHORIZATION;
 use hyper::http::request::Builder;
-use hyper_util::rt::TokioIo;
+use slotmesh_watch::request::send;
 use tokio::net::TcpStream;
-use tokio_util::task::AbortOnDropHandle;
 
 /// Longest answer that is read, in bytes. A router's report with its merged use has fewer than
 /// 300,000.
 const ANSWER_BYTES_MAX: usize = 512 * 1024;
-/// Characters of a refusal's body that the error quotes.
-const QUOTE_MAX: usize = 200;
 
 pub(crate) const TOO_LATE: &str = "no response in time";
 pub(crate) const REFUSED: &str = "the connection is refused";
@@ -57,20 +54,7 @@ async fn exchange(
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err(REFUSED.into()),
         connected => connected?,
     };
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let request = request
-        .header(HOST, address.to_string())
-        .body(Full::new(body))?;
-    let response = sender.send_request(request).await?;
-    let status = response.status();
+    let response = send(stream, &address.to_string(), request, body).await?;
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX);
-    let body = body.collect().await?.to_bytes();
-    if !status.is_success() {
-        let text = String::from_utf8_lossy(&body);
-        let quote: String = text.trim().chars().take(QUOTE_MAX).collect();
-        return Err(format!("{status} {quote}").into());
-    }
-    Ok(body)
+    Ok(body.collect().await?.to_bytes())
 }

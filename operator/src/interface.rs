@@ -32,6 +32,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::error::Stalled;
 pub use crate::interface::cluster_id::ClusterId;
 use crate::wall_clock::WallClock;
 
@@ -225,9 +226,8 @@ pub struct CellStatus {
     pub phase: CellPhase,
     pub degraded: Option<Degraded>,
     pub slot_totals: SlotTotals,
-    /// The operator lacks a permission without which it cannot record maps; the text says what to
-    /// do.
-    pub forbidden: Option<String>,
+    /// Why no map can be recorded until a person acts.
+    pub stalled: Option<Stalled>,
     /// Why the next map cannot be recorded, whatever the cause.
     pub unrecorded: Option<String>,
     /// Where the network loses packets, the worst place first.
@@ -254,6 +254,13 @@ impl CellStatus {
     pub fn wire_version(&self) -> u16 {
         let versions = self.maps().map(|map| map.protocol.wire_version);
         versions.min().unwrap_or(0)
+    }
+
+    /// Whether agents and routers must stay as they are, because they may run an earlier release:
+    /// their replacements could not join.
+    #[must_use]
+    pub fn holds_workloads(&self) -> bool {
+        self.phase == CellPhase::Starting || !self.planner.unconfirmed_agents.is_empty()
     }
 
     /// The gravest cause for which the operator refuses to plan. Its message names the others.

@@ -361,7 +361,6 @@ async fn answer<K: Kubernetes>(
     let Request {
         request,
         remote,
-        wire_version,
         mut responder,
     } = request;
     // While all reviewers are busy, further agents are asked to try again, so that a flood of bad
@@ -383,10 +382,7 @@ async fn answer<K: Kubernetes>(
     .await;
     drop(permit);
     let candidate = match admitted {
-        Ok(candidate) => Candidate {
-            wire_version,
-            ..candidate
-        },
+        Ok(candidate) => candidate,
         Err(admission::Rejection::Later { after_ms, reason }) => {
             responder.finish(&retry(after_ms, &reason)).await;
             return JoinResult::without_certificate("later");

@@ -8,7 +8,8 @@ use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{DeleteParams, ListParams, PostParams, Preconditions};
-use kube::{Api, Client, ResourceExt};
+use kube::core::Request;
+use kube::{Api, Client, Resource, ResourceExt};
 use parking_lot::RwLock;
 use slotmesh_api::GossipCell;
 use slotmesh_api::names::{FIELD_MANAGER_MAP, LABEL_CLUSTER, LABEL_CLUSTER_UID};
@@ -256,20 +257,30 @@ impl Kubernetes for ApiServer {
             map,
             &context.keys.signing.seal,
         )?;
-        let (cells, parameters) = (self.cells(cluster), as_map_manager());
-        let cell = call::write(&self.tenure, async {
-            match parent {
-                None => cells.create(&parameters, &object).await,
-                Some(_) => cells.replace(&map.cell, &parameters, &object).await,
-            }
-        })
-        .await?;
-        if record::is_shortened(&object, &cell) {
-            return Err(RecordFailure::Shortened);
-        }
+        let request = strict_write(cluster, &object, parent.is_some())
+            .map_err(|error| RecordFailure::Invalid(error.to_string()))?;
+        let cell: GossipCell = call::write(&self.tenure, self.client.request(request)).await?;
         let version = cell.metadata.resource_version.unwrap_or_default();
         Ok(RecordVersion(version))
     }
+}
+
+/// The request that creates or replaces a record. An API server whose CRD lacks one of its fields
+/// refuses it, instead of storing the rest. kube's `PostParams` cannot ask for that.
+fn strict_write(
+    cluster: &ClusterId,
+    record: &GossipCell,
+    replaces: bool,
+) -> Result<hyper::Request<Vec<u8>>, Box<dyn std::error::Error + Send + Sync>> {
+    let cells = Request::new(GossipCell::url_path(&(), Some(&cluster.namespace)));
+    let (parameters, body) = (as_map_manager(), serde_json::to_vec(record)?);
+    let mut request = if replaces {
+        cells.replace(&record.name_any(), &parameters, body)?
+    } else {
+        cells.create(&parameters, body)?
+    };
+    *request.uri_mut() = format!("{}&fieldValidation=Strict", request.uri()).parse()?;
+    Ok(request)
 }
 
 fn token_facts(review: TokenReview, audience: Uid) -> Result<TokenFacts, ReviewFailure> {
@@ -327,6 +338,9 @@ impl From<CallError> for RecordFailure {
             _ if error.is_namespace_terminating() => Self::NamespaceTerminating,
             CallError::Refused(status) => match status.code {
                 404 | 409 => Self::Conflict(status.message.clone()),
+                400 if status.message.contains("unknown field") => {
+                    Self::UnknownFields(status.message.clone())
+                }
                 400 | 413 | 422 => Self::Invalid(status.message.clone()),
                 403 => Self::Forbidden(status.message.clone()),
                 _ => Self::Unavailable(error.to_string()),

@@ -11,8 +11,8 @@ mod inheritance;
 mod inputs;
 mod labelling;
 mod old_leases;
-mod reachability;
 mod rotation;
+mod router_reports;
 mod secrets;
 mod task;
 
@@ -28,7 +28,6 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::changes::{Change, Changes, Name};
-use crate::children::router::Release;
 use crate::context::Context;
 use crate::error::Error;
 use crate::interface::{CellStatus, ClusterId, ClusterKeys};
@@ -38,7 +37,7 @@ use crate::keys::sweep::is_gone;
 use crate::labelling::LabelStatus;
 
 pub use inputs::policy_of;
-pub use reachability::{UnreachableOwner, UnreachableOwners};
+pub use router_reports::{RouterFindings, UnreachableOwner, UnreachableOwners};
 
 /// What the task of a cluster knows.
 #[derive(Clone, Debug, Default)]
@@ -57,10 +56,7 @@ pub struct TaskReport {
     pub failover_problem: Option<String>,
     /// How far the labels of nodes are, for `spec.agent.placement`.
     pub labels: LabelStatus,
-    /// Owners to which a router cannot connect.
-    pub unreachable_owners: Option<UnreachableOwners>,
-    /// What the routers can do; `None` before the first map.
-    pub router_release: Option<Release>,
+    pub routers: RouterFindings,
     /// `None` if nobody has asked for one, or the keys are not read yet.
     pub key_rotation: Option<KeyRotationStatus>,
     /// Why the task cannot do all that the spec asks for.

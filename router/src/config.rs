@@ -205,12 +205,8 @@ fn host_and_port(text: &str) -> Result<String, &'static str> {
     Ok(format!("{host}:{}", url.port_u16().unwrap_or(80)))
 }
 
-pub fn sha256(hex: &str) -> Result<[u8; 32], &'static str> {
-    let bytes = hex.as_bytes().chunks(2);
-    let bytes = bytes.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
-    let bytes: Option<Vec<u8>> = bytes.collect();
-    let hash = bytes.and_then(|bytes| bytes.try_into().ok());
-    hash.ok_or("a SHA-256 is 64 hex digits")
+pub fn sha256(digits: &str) -> Result<[u8; 32], &'static str> {
+    hex::FromHex::from_hex(digits).map_err(|_| "a SHA-256 is 64 hex digits")
 }
 
 fn bearer(token: &str) -> Result<HeaderValue, &'static str> {

@@ -47,11 +47,11 @@ impl ServerStates {
     }
 
     /// What keeps servers from following the map.
-    pub(crate) fn problems(&self, wire_version: u16) -> Vec<(Uid, ServerProblem)> {
+    pub(crate) fn problems(&self) -> Vec<(Uid, ServerProblem)> {
         let all = self.0.lock();
-        let problems = all.iter().filter_map(|(uid, state)| {
-            Some((*uid, state.problem.clone()?.at_wire_version(wire_version)))
-        });
+        let problems = all
+            .iter()
+            .filter_map(|(uid, state)| Some((*uid, state.problem.clone()?)));
         problems.collect()
     }
 

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use slotmesh_map::identity::{Epoch, Uid};
-use slotmesh_map::map::{self, Map, Mode, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_map::map::{self, Map, Mode};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_watch::claims::TokenEntry;
 use slotmesh_watch::reason::Reason;
@@ -52,9 +52,6 @@ pub(crate) struct CellMap {
     pub(crate) replicas: Vec<Replica>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) disks: Vec<Disk>,
-    /// Whether slots can cross cells. Known only for this agent's cell.
-    #[serde(skip)]
-    pub(crate) allows_transfers: bool,
     /// Known only for this agent's cell.
     #[serde(skip)]
     pub(crate) folders: Option<map::Folders>,
@@ -228,7 +225,6 @@ impl CellMap {
             moves: MoveEntry::of(map, &map.owned()),
             replicas: map.replicas.iter().map(replica).collect(),
             disks: map.disks.iter().map(disk).collect(),
-            allows_transfers: map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS,
             folders: map.folders.clone(),
         }
     }

@@ -1,8 +1,7 @@
 //! The lines that take a client from one table to the next. Pure.
 //!
 //! Clients keep the newest map of each cell, and act after each line. Where two maps name a slot,
-//! they compare tokens, but the clients of 0.1.0 compare epochs. So that neither kind sees a
-//! token fall or a slot without its owner:
+//! they compare tokens. So that they never see a token fall or a slot without its owner:
 //!
 //! * A cell's line has only the slots that the table gives it, so a busy giver cannot win them
 //!   back.
@@ -111,20 +110,13 @@ impl Feed {
             .filter(|cell| self.wants(table, cell))
             .collect();
         cells.sort_by_key(|cell| (!is_own(cell), cell.map.version()));
-        let mut open = if self.is_watch && table.own.allows_transfers {
+        let mut open = if self.is_watch {
             SlotSet::full()
         } else {
             SlotSet::empty()
         };
-        // The client may be ahead of this agent. A bridge under a lower epoch cannot hide what it
-        // knows.
-        self.send(&cells, |cell, later| {
-            let mut slots = later.slots().intersection(&open);
-            if later.map.version() < cell.map.version() {
-                // Only this agent's cell is sent out of epoch order, and the slots that it has or
-                // had are known.
-                slots = slots.intersection(&cell.has_had);
-            }
+        self.send(&cells, |_, later| {
+            let slots = later.slots().intersection(&open);
             open.remove(&slots);
             slots
         });

@@ -29,7 +29,7 @@ fn owner(table: &Table, slot: u16) -> Option<SocketAddr> {
 const BLOCK: u16 = 2048;
 const BLOCKS: u16 = SLOT_COUNT / BLOCK;
 
-/// Combines cells as the clients of release 0e3728e do, and fails when a token falls or a slot
+/// Combines cells as clients do, and fails when a token falls or a slot
 /// loses its owner.
 #[derive(Default)]
 struct Client {
@@ -89,19 +89,19 @@ impl Client {
     }
 }
 
-/// The higher epoch wins.
+/// The higher token wins.
 fn combine<'a>(maps: impl Iterator<Item = &'a CellMap>) -> BTreeMap<u16, (Epoch, SocketAddr)> {
-    let mut maps: Vec<_> = maps.collect();
-    maps.sort_by_key(|map| map.version());
     let claim = |map: &CellMap, block| {
         let slot = Slot::new(block * BLOCK)?;
         let owner = map.owners.iter().find(|owner| owner.slots.contains(slot))?;
         let entry = map.tokens.iter().find(|entry| entry.slots.contains(slot))?;
         Some((slot.number(), (entry.token, owner.address)))
     };
-    maps.into_iter()
+    let mut claims: Vec<_> = maps
         .flat_map(|map| (0..BLOCKS).filter_map(move |block| claim(map, block)))
-        .collect()
+        .collect();
+    claims.sort_unstable();
+    claims.into_iter().collect()
 }
 
 fn watch() -> Feed {
@@ -263,7 +263,7 @@ fn a_returning_client_sees_no_gap_after_the_agent_changed_its_cell() {
     assert_eq!(
         client.read(&mut watch(), &table, 9),
         [
-            "c 0-6143,10240-16383",
+            "c 0-16383",
             "b 6144-12287",
             "c 0-6143,12288-16383",
             "a deleted"

@@ -7,7 +7,7 @@ use axum::http::Request;
 use futures::StreamExt;
 use serde_json::Value;
 use slotmesh_map::identity::Uid;
-use slotmesh_map::map::{OwnerSettings, Ownership, Tokens, WIRE_VERSION_WITH_OWNERSHIP};
+use slotmesh_map::map::{OwnerSettings, Ownership, Tokens, WIRE_VERSION};
 use slotmesh_map::signed::SignedMap;
 use tower::ServiceExt;
 
@@ -36,7 +36,7 @@ fn table(header: &str) -> Vec<Vec<String>> {
 /// The fixture's cell, with a selected pod on each node that owns the slots.
 fn snapshot() -> Snapshot {
     let mut map = fixture::map(7);
-    map.protocol.wire_version = WIRE_VERSION_WITH_OWNERSHIP;
+    map.protocol.wire_version = WIRE_VERSION;
     let pods = [("web-5d8f7c9b4-k2x7f", 11), ("web-5d8f7c9b4-r9t4c", 12)];
     for (member, (name, n)) in map.members.iter_mut().zip(pods) {
         let owner = &mut member.owners[0];

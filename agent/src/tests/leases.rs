@@ -4,9 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use slotmesh_map::map::{
-    Leases, Mode, OwnerSettings, Ownership, Tokens, WIRE_VERSION_WITH_OWNERSHIP,
-};
+use slotmesh_map::map::{Leases, Mode, OwnerSettings, Ownership, Tokens, WIRE_VERSION};
 use slotmesh_mesh::lease::owner::Permit;
 use slotmesh_transport::clock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -31,7 +29,7 @@ pub(super) async fn exclusive(owners_only: bool) -> Server {
     .await;
     let mut map = map(8);
     map.protocol.mode = Mode::Exclusive;
-    map.protocol.wire_version = WIRE_VERSION_WITH_OWNERSHIP;
+    map.protocol.wire_version = WIRE_VERSION;
     map.members[0].owners[0].address = (OWNER, 8080).into();
     map.ownership = Some(Ownership {
         settings: OwnerSettings::default(),

@@ -1,5 +1,5 @@
-//! Watches the primary of a server's shard while a poll is stuck. A replica that stalls holds up the
-//! polls of all agents of its shard, just when they need to know how far the primary gets.
+//! Watches the primary of a server's shard while a poll is stuck. A replica that stalls holds up
+//! the polls of all agents of its shard, just when they need to know how far the primary gets.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

@@ -1,70 +1,33 @@
-//! A client that reaches the API server through a proxy. kube's own features for that stay off:
-//! with them, it refuses every kubeconfig where `NO_PROXY` has an entry that it cannot read, such
-//! as the empty one after a last comma.
+//! Chooses the proxy, because kube 5.0 compares `NO_PROXY` with the proxy instead of the server.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::Uri;
-use hyper::rt::{Read, Write};
-use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
-use hyper_util::client::legacy::connect::{Connection, HttpConnector};
-use hyper_util::rt::TokioExecutor;
-use kube::client::ConfigExt;
-use kube::{Client, Config};
-use percent_encoding::percent_decode_str;
-use tower::{BoxError, Service, ServiceBuilder};
-use url::Url;
+use hyper_util::client::proxy::matcher::Matcher;
+use kube::config::Kubeconfig;
 
-/// The client, and the address of the proxy without its password.
-pub(super) fn client(config: &Config, proxy: &str) -> Result<(Client, Uri), BoxError> {
-    let url = if proxy.contains("://") {
-        Url::parse(proxy)?
-    } else {
-        Url::parse(&format!("http://{proxy}"))?
-    };
-    let host = url.host_str().ok_or("its URL has no host")?;
-    let port = url.port_or_known_default().unwrap_or(1080);
-    let address: Uri = format!("{}://{host}:{port}", url.scheme()).parse()?;
-    let [user, password] = [url.username(), url.password().unwrap_or_default()]
-        .map(|text| percent_decode_str(text).decode_utf8_lossy().into_owned());
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_connect_timeout(config.connect_timeout);
-    let client = match url.scheme() {
-        "http" | "https" => {
-            let connector = config.rustls_https_connector_with_connector(tcp)?;
-            let mut tunnel = Tunnel::new(address.clone(), connector);
-            if !user.is_empty() {
-                let login = BASE64_STANDARD.encode(format!("{user}:{password}"));
-                tunnel = tunnel.with_auth(format!("Basic {login}").parse()?);
-            }
-            through(config, tunnel)
-        }
-        "socks5" | "socks5h" => {
-            let mut socks = SocksV5::new(address.clone(), tcp);
-            if !user.is_empty() {
-                socks = socks.with_auth(user, password);
-            }
-            through(config, socks)
-        }
-        other => return Err(format!("its scheme is {other}, not http, https or socks5").into()),
-    };
-    Ok((client?, address))
+/// The `proxy-url` of the cluster of `context`, or of the current context.
+pub fn named_in(kubeconfig: &Kubeconfig, context: Option<&str>) -> Option<String> {
+    let name = context.or(kubeconfig.current_context.as_deref())?;
+    let context = kubeconfig.contexts.iter().find(|it| it.name == name)?;
+    let name = &context.context.as_ref()?.cluster;
+    let cluster = kubeconfig.clusters.iter().find(|it| it.name == *name)?;
+    let url = cluster.cluster.as_ref()?.proxy_url.clone();
+    url.filter(|url| !url.is_empty())
 }
 
-fn through<C>(config: &Config, connector: C) -> kube::Result<Client>
-where
-    C: Service<Uri> + Clone + Send + Sync + 'static,
-    C::Response: Connection + Read + Write + Send + Unpin,
-    C::Future: Send,
-    C::Error: Into<BoxError>,
-{
-    let connector = config.rustls_https_connector_with_connector(connector)?;
-    let service = ServiceBuilder::new()
-        .layer(config.base_uri_layer())
-        .option_layer(config.auth_layer()?)
-        .layer(config.extra_headers_layer()?)
-        .map_err(BoxError::from)
-        .service(legacy::Client::builder(TokioExecutor::new()).build(connector));
-    Ok(Client::new(service, &config.default_namespace))
+/// `HTTPS_PROXY`, unless the server is on loopback or in `NO_PROXY`.
+pub fn from_environment(server: &Uri) -> Option<String> {
+    let excluded = variable("NO_PROXY").unwrap_or_default();
+    Matcher::builder()
+        .all("http://any")
+        .no(format!("localhost,127.0.0.0/8,::1,{excluded}"))
+        .build()
+        .intercept(server)
+        .and_then(|_| variable("HTTPS_PROXY"))
+}
+
+fn variable(name: &str) -> Option<String> {
+    [name, &name.to_lowercase()]
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok())
+        .find(|value| !value.is_empty())
 }

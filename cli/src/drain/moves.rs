@@ -68,54 +68,50 @@ pub fn predict(
         return moves.of_groups(target, cells, is_changed);
     }
     let (mut others, mut nodes) = (BTreeSet::new(), BTreeSet::new());
-    // While a cell has an earlier wire version, slots stay in their cells.
-    let can_transfer = cells.iter().all(|cell| cell.can_transfer);
-    for cells in cells.chunk_by(|_, _| can_transfer) {
-        let all = || cells.iter().flat_map(|cell| &cell.owners);
-        let there: Vec<&Owner> = all().filter(|owner| target.has(owner)).collect();
-        moves.owners += there.len();
-        moves.owned += there
-            .iter()
-            .map(|owner| u32::from(owner.slots.len()))
-            .sum::<u32>();
-        if there.is_empty() {
-            continue;
-        }
-        let by_uid: BTreeMap<Uid, &Owner> = all()
-            .filter_map(|owner| Some((owner.uid.parse().ok()?, owner)))
-            .collect();
-        let capacity = |owner: &Owner| match change {
-            Change::Drain if is_changed(owner) => 0,
-            Change::Undrain if is_changed(owner) => CAPACITY_DEFAULT,
-            // An owner without slots may be unhealthy, so the prediction gives it none.
-            _ if owner.slots.is_empty() => 0,
-            _ => owner.capacity,
+    let all = || cells.iter().flat_map(|cell| &cell.owners);
+    let there: Vec<&Owner> = all().filter(|owner| target.has(owner)).collect();
+    moves.owners = there.len();
+    moves.owned = there
+        .iter()
+        .map(|owner| u32::from(owner.slots.len()))
+        .sum::<u32>();
+    if there.is_empty() {
+        return None;
+    }
+    let by_uid: BTreeMap<Uid, &Owner> = all()
+        .filter_map(|owner| Some((owner.uid.parse().ok()?, owner)))
+        .collect();
+    let capacity = |owner: &Owner| match change {
+        Change::Drain if is_changed(owner) => 0,
+        Change::Undrain if is_changed(owner) => CAPACITY_DEFAULT,
+        // An owner without slots may be unhealthy, so the prediction gives it none.
+        _ if owner.slots.is_empty() => 0,
+        _ => owner.capacity,
+    };
+    let owners = by_uid.iter().map(|(uid, owner)| {
+        let holding = OwnerSlots {
+            capacity: capacity(owner),
+            slots: owner.slots.clone(),
         };
-        let owners = by_uid.iter().map(|(uid, owner)| {
-            let holding = OwnerSlots {
-                capacity: capacity(owner),
-                slots: owner.slots.clone(),
-            };
-            (*uid, holding)
-        });
-        let snapshot = Snapshot {
-            parent_epoch: 0,
-            slots: cells.iter().map(|cell| &cell.slots).collect(),
-            owners: owners.collect(),
-            in_use: Default::default(),
+        (*uid, holding)
+    });
+    let snapshot = Snapshot {
+        parent_epoch: 0,
+        slots: cells.iter().map(|cell| &cell.slots).collect(),
+        owners: owners.collect(),
+        in_use: Default::default(),
+    };
+    for step in plan_across(&snapshot, Reach::Everything, &layout(cells)).moves {
+        let from = step.from.and_then(|uid| by_uid.get(&uid));
+        let to = by_uid.get(&step.to);
+        let (here, other) = match change {
+            Change::Drain => (from, to),
+            Change::Undrain => (to, from),
         };
-        for step in plan_across(&snapshot, Reach::Everything, &layout(cells)).moves {
-            let from = step.from.and_then(|uid| by_uid.get(&uid));
-            let to = by_uid.get(&step.to);
-            let (here, other) = match change {
-                Change::Drain => (from, to),
-                Change::Undrain => (to, from),
-            };
-            if here.is_some_and(|owner| is_changed(owner)) {
-                moves.slots += u32::from(step.slots.len());
-                others.extend(other.map(|owner| owner.uid.clone()));
-                nodes.extend(other.map(|owner| owner.node.clone()));
-            }
+        if here.is_some_and(|owner| is_changed(owner)) {
+            moves.slots += u32::from(step.slots.len());
+            others.extend(other.map(|owner| owner.uid.clone()));
+            nodes.extend(other.map(|owner| owner.node.clone()));
         }
     }
     (moves.others, moves.nodes) = (others.len(), nodes.len());
@@ -125,7 +121,7 @@ pub fn predict(
         let text = "no other owner can take them".to_owned();
         moves.obstacles.push((text, next));
     }
-    (moves.owners > 0).then_some(moves)
+    Some(moves)
 }
 
 /// The cell of each slot and owner: the planner prefers moves within a cell.

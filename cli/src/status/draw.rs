@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use slotmesh_api::HeldSlots;
 
-use crate::screen::{Line, Style};
+use crate::screen::{Line, Style, age};
 
 use super::report::{Change, ClusterReport, Missing, Owner, Problem, StatusReport, Urgency};
 
@@ -379,17 +379,6 @@ fn of(present: usize, desired: usize) -> String {
         present.to_string()
     } else {
         format!("{present} of {desired}")
-    }
-}
-
-/// How long ago something was, in its largest unit.
-fn age(since: Timestamp, now: Timestamp) -> String {
-    let seconds = now.duration_since(since).as_secs().max(0);
-    match seconds {
-        0..=119 => format!("{seconds} s"),
-        120..=7199 => format!("{} min", seconds / 60),
-        7200..=172_799 => format!("{} h", seconds / 3600),
-        _ => format!("{} d", seconds / 86400),
     }
 }
 

@@ -19,6 +19,7 @@ import {
 const { createRooms, postgresStore, valkeyStore } = slotmesh;
 const released = await importReleased("0739a855");
 const withDeletion = await importReleased("50aca28c");
+const previous = await importReleased("56fe69c9");
 const ignore = () => {};
 
 /** @type {[string, "PostgreSQL" | "Valkey", Connect][]} */
@@ -111,7 +112,20 @@ for (const [client, name, connect] of CLIENTS) {
       assert.equal(await store.load("gone"), null);
     });
 
-    test("0.5.0 and this version open each other's rooms, and hand them over", async (context) => {
+    test("a room that 0.5.0 has stored opens whole", async (context) => {
+      const options = {
+        load: (/** @type {Uint8Array | null} */ data) => ({ text: String(data ?? "") }),
+        serialize: (/** @type {{ text: string }} */ state) => state.text,
+      };
+      const old = await released.createRooms({ ...options, store: releasedStore });
+      (await old.open("0.5-kept")).change((state) => (state.text = "stored"));
+      await old.close();
+      const next = await createRooms({ ...options, store });
+      context.after(() => next.close());
+      assert.equal((await next.open("0.5-kept")).state.text, "stored");
+    });
+
+    test("0.7.0 and this version open each other's rooms, and hand them over", async (context) => {
       /** @type {unknown[]} */
       const errors = [];
       const options = {
@@ -120,7 +134,7 @@ for (const [client, name, connect] of CLIENTS) {
         onError: (/** @type {Error} */ error) => void errors.push(error),
         saveSeconds: 3600,
       };
-      const old = await released.createRooms({ ...options, store: releasedStore });
+      const old = await previous.createRooms({ ...options, store: await makeStore(previous) });
       const next = await createRooms({ ...options, store });
       context.after(() => Promise.all([old.close(), next.close()]));
       // More than are asked for at once.
@@ -140,7 +154,7 @@ for (const [client, name, connect] of CLIENTS) {
       await next.delete(String(keys.pop()));
       await old.close();
       await visit(next, "123");
-      assert.deepEqual([await releasedStore.load("released-119"), errors], [null, []]);
+      assert.deepEqual([await store.load("released-119"), errors], [null, []]);
     });
 
     test("0.6.0 and this version see what the other one has stored and deleted", async () => {

@@ -123,19 +123,6 @@ class Watch(Case):
             mesh._send_batch()
         self.assertEqual([body["slots"]["15880"] for _, body in agent.loads], [1, 11, 110, 100])
 
-    def test_agent_without_load_is_asked_once_a_minute(self):
-        agent = self.agent(cluster_map({A: "0-16383"}))
-        mesh = self.load_mesh(agent)
-        agent.load_status = 404
-        for cost in range(1, 26):
-            mesh.record(KEY, cost)
-            mesh._send_batch()
-        agent.load_status = 204
-        for cost in range(26, 39):
-            mesh.record(KEY, cost)
-            mesh._send_batch()
-        self.assertEqual([body["slots"]["15880"] for _, body in agent.loads], [1, 13, 25, 37, 38])
-
     @mock.patch.object(slotmesh.SlotMesh, "_watch")  # none of them is ever asked
     @mock.patch.dict(os.environ, clear=True)
     def test_wrong_arguments(self, _):

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -22,6 +23,7 @@ const SHORTEST_PAUSE: u64 = 50;
 const LONGEST_PAUSE: u64 = 1000;
 const REDIRECTS: usize = 3;
 /// Timeout of a POST to an agent.
+const QUERY_VALUE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 const LIMIT: Duration = Duration::from_secs(1);
 pub(crate) const WHICH_POD: &str =
     "which pod is this? Set POD_UID from metadata.uid, or `Options::me`";
@@ -43,7 +45,6 @@ struct Leases {
     boot: String,
     #[serde(default)]
     leases: Vec<GrantedLease>,
-    /// Agents of the earlier release name none.
     #[serde(rename = "acknowledgeAt")]
     acknowledge_at: Option<String>,
 }
@@ -72,7 +73,8 @@ impl LeaseClient {
         if options.me.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, WHICH_POD));
         }
-        let (owner, holder) = (encoded(&options.me), encoded(shared.leases.holder()));
+        let [owner, holder] = [options.me.as_str(), shared.leases.holder()]
+            .map(|text| utf8_percent_encode(text, QUERY_VALUE));
         let mut path = format!("/v1/self?watch=true&owner={owner}&holder={holder}&follower=true");
         if let Some(step) = shared.longest_step {
             let milliseconds = step.as_micros().div_ceil(1000);
@@ -216,13 +218,4 @@ pub(crate) fn end(leases: &lease::Leases) {
 fn post_stopped(grantor: &Agent, what: &Value) {
     // An error costs other pods a few seconds of waiting, and nothing can be done about it.
     let _ = grantor.post("/v1/self/stopped", &what.to_string(), LIMIT);
-}
-
-/// Percent-encodes a value for a query.
-fn encoded(text: &str) -> String {
-    let sign = |byte: u8| match byte {
-        b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' | b'-' | b'.' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(sign).collect()
 }

@@ -16,9 +16,6 @@ const COST: f64 = 1e12;
 const SHORTEST_PAUSE: u64 = 4000;
 const LONGEST_PAUSE: u64 = 6000;
 const LIMIT: Duration = Duration::from_secs(3);
-/// Agents of the earlier release take no load. They get only each 12th batch, which is one a
-/// minute.
-const SKIPPED_BATCHES: u32 = 11;
 
 /// By slot.
 pub(crate) type Costs = BTreeMap<u16, f64>;
@@ -40,8 +37,6 @@ pub(crate) struct Sender {
     shared: Arc<Shared>,
     /// The costs of the last batch that failed, for one more try. Older costs are of no use.
     failed: Costs,
-    /// Batches to drop before an agent without `/v1/load` is asked again.
-    batches_to_skip: u32,
 }
 
 impl Sender {
@@ -49,7 +44,6 @@ impl Sender {
         Self {
             shared,
             failed: Costs::new(),
-            batches_to_skip: 0,
         }
     }
 
@@ -67,10 +61,6 @@ impl Sender {
     fn send(&mut self) {
         let costs = self.shared.costs().as_mut().map(std::mem::take);
         let costs = costs.unwrap_or_default();
-        if self.batches_to_skip > 0 {
-            self.batches_to_skip -= 1;
-            return;
-        }
         let mut batch = std::mem::take(&mut self.failed);
         for (slot, cost) in &costs {
             add(&mut batch, *slot, *cost);
@@ -82,7 +72,6 @@ impl Sender {
         let body = json!({"slots": batch}).to_string();
         match agent.map(|agent| agent.post("/v1/load", &body, LIMIT)) {
             Some(Ok(204)) => {}
-            Some(Ok(404)) => self.batches_to_skip = SKIPPED_BATCHES,
             // The watch uses the same agent, so `wait` and `stale` report the failure.
             _ => self.failed = costs,
         }
@@ -175,15 +164,5 @@ mod tests {
         sender.send();
         sender.send();
         assert_eq!(costs(&batches), [1.0, 11.0, 110.0, 100.0]);
-    }
-
-    #[test]
-    fn an_agent_that_takes_no_load_is_asked_once_a_minute() {
-        let (client, mut sender, batches) = start(vec![404, 404, 204, 204]);
-        for cost in 1..=26 {
-            client.record("user:42", cost.into()).unwrap();
-            sender.send();
-        }
-        assert_eq!(costs(&batches), [1.0, 13.0, 25.0, 26.0]);
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct Map {
     #[serde(default)]
     mode: String,
     owners: Vec<Owner>,
-    /// Agents of the earlier release send none: then the epoch stands for them.
+    /// A stored map of wire version 1 has none: then the epoch stands for them.
     #[serde(default)]
     tokens: Vec<Token>,
     #[serde(default)]

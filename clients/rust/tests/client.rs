@@ -157,8 +157,7 @@ fn a_sparse_map_is_read_with_and_without_a_pod() {
         };
         let client = Client::start(options).unwrap();
         let (mut watch, _) = agent.accept();
-        // As an agent of the earlier release answers, without tokens, behind a proxy that sends no
-        // chunks.
+        // A stored map without tokens, behind a proxy that sends no chunks.
         let owner =
             json!({"name": "n", "uid": "u", "address": "[fd00::2]:8080", "slots": "0-16383"});
         let nameless = json!({"address": "[fd00::4]:8080", "slots": ""});

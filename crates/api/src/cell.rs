@@ -103,8 +103,7 @@ pub struct GossipCellSpec {
     #[x_kube(merge_strategy = ListMerge::Atomic)]
     pub directory: Vec<CellDirectoryEntry>,
 
-    /// Fencing tokens, and settings for probes and leases. Unset while any member supports only
-    /// wire version 1.
+    /// Fencing tokens, and settings for probes and leases. Unset in a record of wire version 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ownership: Option<CellOwnership>,
 
@@ -124,8 +123,7 @@ pub struct GossipCellSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disks: Option<CellDisks>,
 
-    /// Identity of each pod's Valkey server. Set only with Valkey, once all members support wire
-    /// version 5.
+    /// Identity of each pod's Valkey server. Set only with Valkey.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folders: Option<CellFolders>,
 

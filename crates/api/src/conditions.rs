@@ -42,6 +42,8 @@ pub mod reasons {
     pub const FORBIDDEN_BY_RBAC: &str = "ForbiddenByRBAC";
     pub const KEYS_LOST: &str = "KeysLost";
     pub const SEVERAL_CELLS: &str = "SeveralCells";
+    pub const RELEASE_SKIPPED: &str = "ReleaseSkipped";
+    pub const CRD_OUTDATED: &str = "CRDOutdated";
     // Degraded
     pub const MEMBERS_FAILED: &str = "MembersFailed";
     pub const MEMBERS_MISSING: &str = "MembersMissing";
@@ -64,7 +66,6 @@ pub mod reasons {
     pub const VOTERS_LOST: &str = "VotersLost";
     pub const CELLS_NOT_SPLIT: &str = "CellsNotSplit";
     pub const CELL_OVERSIZED: &str = "CellOversized";
-    pub const CELLS_ISOLATED: &str = "CellsIsolated";
     pub const PROBES_FAILING: &str = "ProbesFailing";
     pub const OWNERS_FLAPPING: &str = "OwnersFlapping";
     pub const OWNERS_NOT_READY: &str = "OwnersNotReady";

@@ -12,7 +12,7 @@ const APPLIED_MILLISECONDS: &str = "slotmesh.dev/applied-milliseconds";
 /// for all annotations.
 const PODS_MAX: usize = 500;
 
-/// The facts of an event. Those of operators before 0.4.0 have none.
+/// The facts of an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventDetails {
     /// Epoch of the map that the event is about.

@@ -22,8 +22,6 @@ pub const REMOTE: &str = "remote";
 pub const REMOTE_INTERVAL: Duration = Duration::from_millis(200);
 /// Three lines are missed. The mesh needs about as long for its verdict on a dead node.
 const REMOTE_SILENCE_MAX: Duration = Duration::from_millis(650);
-/// Longest wait without [`FOLLOWER_HEADER`]: agents of 0.1.0 send a line only every 15 s.
-const SILENCE_WITHOUT_HEADER_MAX: Duration = Duration::from_secs(20);
 /// Several times the map of the largest cell.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
@@ -82,8 +80,7 @@ impl Reader {
         Self {
             silence_max: match response.headers().get(FOLLOWER_HEADER) {
                 Some(promise) if promise == REMOTE => REMOTE_SILENCE_MAX,
-                Some(_) => SILENCE_MAX,
-                None => SILENCE_WITHOUT_HEADER_MAX,
+                _ => SILENCE_MAX,
             },
             body: response.into_body(),
             unread: Bytes::new(),

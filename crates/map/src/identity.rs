@@ -7,6 +7,8 @@ use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha512};
 use thiserror::Error;
+use uuid::Uuid;
+use uuid::fmt::Hyphenated;
 
 /// Number of a map; strictly increasing within an era. A larger epoch wins.
 pub type Epoch = u64;
@@ -44,30 +46,16 @@ impl FromStr for Uid {
     type Err = UidError;
 
     fn from_str(text: &str) -> Result<Self, UidError> {
-        let error = || UidError(text.chars().take(64).collect());
-        // A sixth group is enough to refuse the text, however many dashes it has.
-        let groups: Vec<&str> = text.splitn(6, '-').collect();
-        let lengths: Vec<usize> = groups.iter().map(|group| group.len()).collect();
-        if lengths != [8, 4, 4, 4, 12] {
-            return Err(error());
+        match text.parse::<Hyphenated>() {
+            Ok(uid) => Ok(Self(uid.into_uuid().into_bytes())),
+            Err(_) => Err(UidError(text.chars().take(64).collect())),
         }
-        let mut value = 0_u128;
-        for digit in groups.concat().chars() {
-            value = (value << 4) | u128::from(digit.to_digit(16).ok_or_else(error)?);
-        }
-        Ok(Self(value.to_be_bytes()))
     }
 }
 
 impl fmt::Display for Uid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, byte) in self.0.iter().enumerate() {
-            if matches!(index, 4 | 6 | 8 | 10) {
-                f.write_str("-")?;
-            }
-            write!(f, "{byte:02x}")?;
-        }
-        Ok(())
+        fmt::Display::fmt(&Uuid::from_bytes(self.0), f)
     }
 }
 

@@ -24,32 +24,16 @@ use crate::limits;
 use crate::slot::{Claims, Slot, SlotSet};
 
 pub use cells::{Delegation, DirectoryEntry};
-pub use delays_successors::WIRE_VERSION_WITH_FIRST_SUCCESSORS;
 pub use disks::Disk;
-pub use folders::{
-    Folder, Folders, HOLD_DEFAULT, SCALED_AWAY_LISTED_FOR, ServerId, ServerIdError,
-    WIRE_VERSION_WITH_FOLDERS,
-};
-pub use idle_owners::WIRE_VERSION_WITH_IDLE_OWNERS;
+pub use folders::{Folder, Folders, HOLD_DEFAULT, SCALED_AWAY_LISTED_FOR, ServerId, ServerIdError};
 pub use leases::Leases;
 pub use moves::{Move, MoveReason, PreviousOwner};
-pub use ownership::{
-    HttpProbe, OwnerProbe, OwnerSettings, Ownership, Tokens, WIRE_VERSION_WITH_OWNERSHIP,
-};
-pub use replicas::{Replica, WIRE_VERSION_WITH_REPLICAS};
+pub use ownership::{HttpProbe, OwnerProbe, OwnerSettings, Ownership, Tokens};
+pub use replicas::Replica;
 pub use transfers::{Transfer, WIRE_VERSION_WITH_TRANSFERS};
 
-/// The first wire version whose agents show [draining](Owner::is_draining) owners, and whose
-/// routers, which run the same image, assign keys and report the slots in use. It changes no bytes.
-pub const WIRE_VERSION_WITH_SESSIONS: u16 = 4;
-/// The first wire version whose agents take part in a key rotation.
-const WIRE_VERSION_WITH_ROTATION: u16 = 5;
-/// The first wire version whose agents name first successors in a cluster with several cells.
-pub const WIRE_VERSION_WITH_LOCAL_FAILOVER: u16 = 6;
-/// The first wire version whose agents report the memory of Valkey servers.
-pub const WIRE_VERSION_WITH_MEMORY: u16 = 6;
-/// The newest wire version that this release speaks.
-pub const WIRE_VERSION: u16 = WIRE_VERSION_WITH_LOCAL_FAILOVER;
+/// The wire version that this release speaks. Stored maps and records may have an earlier one.
+pub const WIRE_VERSION: u16 = 6;
 
 /// How the owner of a slot is decided.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +64,7 @@ pub struct Protocol {
 impl Default for Protocol {
     fn default() -> Self {
         Self {
-            wire_version: 1,
+            wire_version: WIRE_VERSION,
             mode: Mode::Affinity,
             heartbeat_interval_ms: 200,
             observers: 10,
@@ -178,7 +162,7 @@ pub struct Map {
     /// The other cells of the cluster, sorted by name.
     #[serde(skip)]
     pub directory: Vec<DirectoryEntry>,
-    /// Probe settings and fencing tokens; `None` while any member speaks only wire version 1.
+    /// Probe settings and fencing tokens; `None` in a stored map of wire version 1.
     #[serde(skip)]
     pub ownership: Option<Ownership>,
     /// The voters and the lease duration, in mode Exclusive.
@@ -303,12 +287,6 @@ impl Map {
     pub fn lists(&self, id: MemberId) -> bool {
         self.member(id.uid)
             .is_some_and(|member| member.incarnation == id.incarnation)
-    }
-
-    /// Whether all members can change their trusted keys while they stay members.
-    #[must_use]
-    pub fn can_rotate_keys(&self) -> bool {
-        self.protocol.wire_version >= WIRE_VERSION_WITH_ROTATION
     }
 
     /// Active members: listed, and not as failed.

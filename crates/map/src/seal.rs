@@ -117,7 +117,9 @@ mod tests {
 
     #[test]
     fn golden_seal() {
-        let sealed = seal(&map(3), Part::Core, &SealKey::from_bytes([3; 32]));
+        let mut map = map(3);
+        map.protocol.wire_version = 1;
+        let sealed = seal(&map, Part::Core, &SealKey::from_bytes([3; 32]));
         let hex: String = sealed.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
             hex,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// Every cause for which a machine drops messages of peers.
-pub const REFUSED: [&str; 51] = [
+pub const REFUSED: [&str; 50] = [
     "AppliedBeyondMembers",
     "AppliedUnknownMap",
     "AppliedUntold",
@@ -33,12 +33,11 @@ pub const REFUSED: [&str; 51] = [
     "MapsTooOften",
     "MembersLoad",
     "NotNewer",
-    "OfferForTheOperator",
+    "Offer",
     "OlderMap",
     "OperatorsApplied",
     "OperatorsDatagram",
     "OperatorsLease",
-    "OperatorsOffer",
     "OperatorsSummary",
     "OperatorsWants",
     "OthersLease",

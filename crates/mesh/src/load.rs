@@ -4,7 +4,6 @@
 use serde::{Deserialize, Serialize};
 use slotmesh_map::bounded;
 use slotmesh_map::identity::Uid;
-use slotmesh_map::map::{WIRE_VERSION_WITH_FOLDERS, WIRE_VERSION_WITH_MEMORY};
 
 use crate::limits;
 use crate::server_reports::{ServerMemory, ServerProblem, ServerReport};
@@ -23,8 +22,8 @@ pub struct LoadReport {
     /// Valkey servers on the member's node that cannot follow the map, with the reason.
     #[serde(deserialize_with = "bounded::list::<_, _, { limits::LOAD_OWNERS_MAX }>")]
     pub problems: Vec<(Uid, ServerProblem)>,
-    /// The Valkey servers on the member's node. They reach the operator from wire version 5, beside
-    /// the bytes of the other fields: see [`Frame::LoadAndServers`].
+    /// The Valkey servers on the member's node. They reach the operator beside the bytes
+    /// of the other fields: see [`Frame::LoadAndServers`].
     #[serde(skip)]
     pub servers: Vec<(Uid, ServerReport)>,
     /// The memory of the primaries among them: see [`Frame::LoadAndMemory`].
@@ -33,14 +32,14 @@ pub struct LoadReport {
 }
 
 impl LoadReport {
-    /// The frame that carries as much of the report as an operator of that wire version can decode.
-    pub(crate) fn frame(&self, version: u16) -> Frame {
+    /// The shortest frame that carries the whole report.
+    pub(crate) fn frame(&self) -> Frame {
         let mut report = self.clone();
         let servers = std::mem::take(&mut report.servers);
         let memory = std::mem::take(&mut report.memory);
-        if version < WIRE_VERSION_WITH_FOLDERS || servers.is_empty() {
+        if servers.is_empty() {
             Frame::Load(report)
-        } else if version < WIRE_VERSION_WITH_MEMORY || memory.is_empty() {
+        } else if memory.is_empty() {
             Frame::LoadAndServers(report, servers)
         } else {
             Frame::LoadAndMemory(report, servers, memory)
@@ -53,24 +52,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_reported_from_wire_version_5_and_their_memory_from_6() {
-        let servers = vec![(Uid::NIL, ServerReport::default())];
-        let report = LoadReport {
-            servers: servers.clone(),
-            memory: vec![(Uid::NIL, ServerMemory::default())],
-            ..LoadReport::default()
-        };
-        assert_eq!(report.frame(4).encode(), [11, 0, 0, 0]);
-        let expected = Frame::LoadAndServers(LoadReport::default(), servers);
-        assert_eq!(Frame::decode(&report.frame(5).encode()), Ok(expected));
-        let newest = Frame::decode(&report.frame(6).encode());
-        assert_eq!(
-            newest,
-            Ok(Frame::LoadAndMemory(
-                LoadReport::default(),
-                report.servers,
-                report.memory
-            ))
-        );
+    fn a_report_takes_the_shortest_frame_that_has_all_of_it() {
+        let (empty, mut report) = (LoadReport::default(), LoadReport::default());
+        assert_eq!(report.frame().encode(), [11, 0, 0, 0]);
+        report.servers = vec![(Uid::NIL, ServerReport::default())];
+        let expected = Frame::LoadAndServers(empty.clone(), report.servers.clone());
+        assert_eq!(Frame::decode(&report.frame().encode()), Ok(expected));
+        report.memory = vec![(Uid::NIL, ServerMemory::default())];
+        let expected = Frame::LoadAndMemory(empty, report.servers.clone(), report.memory.clone());
+        assert_eq!(Frame::decode(&report.frame().encode()), Ok(expected));
     }
 }

@@ -131,8 +131,6 @@ pub struct MemberMachine {
     signed: SignedMap,
     /// The previous maps, newest first: bases for differences.
     older: VecDeque<SignedMap>,
-    /// A map of another cell that lists this process, kept until the delegation arrives.
-    early: Option<SignedMap>,
     /// The last map of this member's previous cell, kept for members that missed it.
     delegation: Option<SignedMap>,
     /// When this member last applied the map of a merge.
@@ -223,7 +221,6 @@ impl MemberMachine {
             graph,
             signed: first,
             older: VecDeque::new(),
-            early: None,
             delegation: None,
             merged_at: None,
             evicted: false,

@@ -557,7 +557,7 @@ impl OperatorMachine {
             Ok(Frame::MapDifference { .. }) => self.refuse("MapForTheOperator"),
             Ok(Frame::Applied { era, epoch, counts }) => self.on_applied((era, epoch), &counts),
             Ok(Frame::Summary(_)) => self.refuse("SummaryForTheOperator"),
-            Ok(Frame::Offer(_)) => self.refuse("OfferForTheOperator"),
+            Ok(Frame::Offer(_)) => self.refuse("Offer"),
             Ok(Frame::Wants { .. }) => self.refuse("WantsForTheOperator"),
             Ok(Frame::LoadRequest) => self.refuse("LoadNotAsked"),
             Ok(Frame::Load(report)) => self.on_load(uid, report),

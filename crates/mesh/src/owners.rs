@@ -192,7 +192,7 @@ pub fn probed_owners<'a>(map: &'a Map, member: &'a Member) -> impl Iterator<Item
 }
 
 /// Whether the statements leave room for more deaths than those of `failed`, or for pods that have
-/// survived their agent. Agents before 0.3.0 never rule that out.
+/// survived their agent.
 #[must_use]
 pub fn may_grow(statements: &StatementStore, failed: &BTreeSet<MemberId>) -> bool {
     if statements.reported() != failed.len() {

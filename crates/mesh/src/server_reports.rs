@@ -5,9 +5,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use slotmesh_map::bounded;
 use slotmesh_map::limits::REASON_BYTES_MAX;
-use slotmesh_map::map::{
-    ServerId, WIRE_VERSION_WITH_FOLDERS, WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS,
-};
+use slotmesh_map::map::ServerId;
 use slotmesh_map::slot::SlotSet;
 
 /// What an agent saw of a Valkey server on its node.
@@ -97,14 +95,13 @@ pub enum ServerProblem {
     Unreachable,
     /// It has lacked slots for a while, for another reason.
     Differs,
-    /// TLS fails, with the cause. This variant and the following ones need wire version 3.
+    /// TLS fails, with the cause.
     TlsRefused(Cause),
     /// The server at its address is in a cluster with servers that no map lists.
     OfAnotherCluster,
     /// The server cannot migrate keys. The cause names the target and the servers' error.
     MoveFailed(Cause),
-    /// It lacks `cluster-replica-no-failover yes`. This variant and the following ones need wire
-    /// version 4.
+    /// It lacks `cluster-replica-no-failover yes`.
     FailsOverItself,
     /// Replicas need Valkey 9 or later.
     TooOldForReplicas,
@@ -114,7 +111,7 @@ pub enum ServerProblem {
     /// that server.
     AwaitsKeys(Cause),
     /// It does not take slots, because the servers' own records say that their keys are on the disk
-    /// of a server that is away. This variant and the following ones need wire version 5.
+    /// of a server that is away.
     AwaitsDisk {
         /// Name of that server's pod, if it is known.
         pod: Option<Cause>,
@@ -142,7 +139,7 @@ pub enum ServerProblem {
     Busy,
 }
 
-/// Operators before 0.6.0 print this as the name of the other side, so it needs no wire version.
+/// Wire version 6 has no variant for a twin, and marks one by this prefix.
 const TWIN_AT: &str = "a copy of a server at ";
 
 impl ServerProblem {
@@ -159,30 +156,6 @@ impl ServerProblem {
             return None;
         };
         other.strip_prefix(TWIN_AT)?.parse().ok()
-    }
-
-    /// The closest problem that an operator of that wire version can decode. The operator would
-    /// refuse a report with an unknown variant.
-    #[must_use]
-    pub fn at_wire_version(self, version: u16) -> Self {
-        match self {
-            _ if version >= WIRE_VERSION_WITH_FOLDERS => self,
-            Self::AwaitsDisk { pod, server, .. } => {
-                Self::AwaitsKeys(pod.unwrap_or(server)).at_wire_version(version)
-            }
-            Self::AwaitsAnswer(server) => Self::AwaitsKeys(server).at_wire_version(version),
-            Self::SourceWithoutAgent(_) | Self::ConflictingKeys(_) | Self::Loading => Self::Differs,
-            Self::Busy => Self::Unreachable,
-            _ if version >= WIRE_VERSION_WITH_REPLICAS => self,
-            Self::FailsOverItself
-            | Self::TooOldForReplicas
-            | Self::ReplicationFailed(_)
-            | Self::AwaitsKeys(_) => Self::Differs,
-            _ if version >= WIRE_VERSION_WITH_TRANSFERS => self,
-            Self::TlsRefused(_) => Self::TlsFailed,
-            Self::OfAnotherCluster | Self::MoveFailed(_) => Self::Differs,
-            known => known,
-        }
     }
 }
 
@@ -216,65 +189,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn problems_keep_the_bytes_of_wire_version_2_until_all_speak_3() {
-        for (problem, released) in [
-            (ServerProblem::Differs, 8),
-            (ServerProblem::TlsRefused("expired".into()), 4),
-            (ServerProblem::OfAnotherCluster, 8),
-            (ServerProblem::MoveFailed("OOM".into()), 8),
-        ] {
-            let bytes =
-                |version| postcard::to_stdvec(&problem.clone().at_wire_version(version)).unwrap();
-            assert_eq!(bytes(2), [released]);
-            assert_eq!(postcard::from_bytes(&bytes(3)), Ok(problem));
-        }
-    }
-
-    #[test]
-    fn problems_of_replicas_and_disks_wait_for_wire_version_4() {
-        for problem in [
-            ServerProblem::FailsOverItself,
-            ServerProblem::TooOldForReplicas,
-            ServerProblem::ReplicationFailed("NOPERM".into()),
-            ServerProblem::AwaitsKeys("store-0".into()),
-        ] {
-            assert_eq!(problem.clone().at_wire_version(3), ServerProblem::Differs);
-            assert_eq!(problem.clone().at_wire_version(4), problem);
-        }
-    }
-
-    #[test]
-    fn waits_for_servers_are_known_problems_until_all_speak_5() {
-        let awaits_disk = |pod: Option<&str>| ServerProblem::AwaitsDisk {
-            pod: pod.map(Into::into),
+    fn problems_keep_their_numbers() {
+        let awaits_disk = ServerProblem::AwaitsDisk {
+            pod: None,
             server: "server 3f9a1c2e".into(),
             slots: 7,
             until_unix_seconds: None,
         };
-        let awaits_keys = |cause: &str| ServerProblem::AwaitsKeys(cause.into());
-        for (problem, index, at_4) in [
-            (awaits_disk(Some("store-0")), 16, awaits_keys("store-0")),
-            (awaits_disk(None), 16, awaits_keys("server 3f9a1c2e")),
-            (
-                ServerProblem::AwaitsAnswer("a".into()),
-                17,
-                awaits_keys("a"),
-            ),
-            (
-                ServerProblem::SourceWithoutAgent("a".into()),
-                18,
-                ServerProblem::Differs,
-            ),
-            (
-                ServerProblem::ConflictingKeys("a".into()),
-                19,
-                ServerProblem::Differs,
-            ),
-            (ServerProblem::Loading, 20, ServerProblem::Differs),
+        for (problem, number) in [
+            (ServerProblem::TlsFailed, 4),
+            (ServerProblem::Differs, 8),
+            (ServerProblem::MoveFailed("OOM".into()), 11),
+            (ServerProblem::AwaitsKeys("a".into()), 15),
+            (awaits_disk, 16),
+            (ServerProblem::AwaitsAnswer("a".into()), 17),
+            (ServerProblem::SourceWithoutAgent("a".into()), 18),
+            (ServerProblem::ConflictingKeys("a".into()), 19),
+            (ServerProblem::Loading, 20),
+            (ServerProblem::Busy, 21),
         ] {
-            let at = |version| problem.clone().at_wire_version(version);
-            assert_eq!([at(3), at(4)], [ServerProblem::Differs, at_4]);
-            assert_eq!(postcard::to_stdvec(&at(5)).unwrap()[0], index);
+            assert_eq!(postcard::to_stdvec(&problem).unwrap()[0], number);
         }
     }
 

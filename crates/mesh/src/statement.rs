@@ -77,8 +77,7 @@ impl Tag {
         last & Self::NUMBER_MAX
     }
 
-    /// The tag that says how many beats of this tag's member were lost. Members of earlier releases
-    /// ignore it, as any tag that they cannot match.
+    /// The tag that says how many beats of this tag's member were lost.
     pub(crate) fn with_lost_beats(self, lost: u8) -> Self {
         let [a, b, c, _] = self.0;
         Self([!a, !b, !c, lost])

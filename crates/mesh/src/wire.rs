@@ -261,7 +261,7 @@ pub enum Frame {
         /// The sender itself, and the members that reported to it.
         counts: Counts,
     },
-    /// New statements that the sender has, and that the receiver may ask for.
+    /// No longer sent. It keeps its place, because variants are numbered by position.
     Offer(
         #[serde(deserialize_with = "bounded::list::<_, _, SUMMARY_ENTRIES_MAX>")] Vec<SummaryEntry>,
     ),

@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 /// The dependencies of `slotmesh-map`: codecs, hashes and signatures. The hashes use `libc` to
-/// learn the features of an aarch64 processor; `zstd` works on buffers, never on a file.
-const MAP: [&str; 35] = [
+/// learn the features of an aarch64 processor; `zstd` works on buffers, never on a file; `uuid`
+/// is used without its features, and so only reads and writes text.
+const MAP: [&str; 36] = [
     "block-buffer",
     "cfg-if",
     "cmov",
@@ -43,6 +44,7 @@ const MAP: [&str; 35] = [
     "thiserror-impl",
     "typenum",
     "unicode-ident",
+    "uuid",
     "zeroize",
     "zstd",
     "zstd-safe",

@@ -102,9 +102,7 @@ impl Sizing {
         let waited = self.merge_at.is_some_and(|at| facts.is_due_or_schedule(at));
         let pair = smallest_pair(facts, at_rest.into_iter());
         let pair = pair.filter(|(small, other)| {
-            // Agents of an earlier release would name other successors under the merged map.
-            let speaks = small.protocol.wire_version >= other.protocol.wire_version;
-            (waited && speaks || small.members.is_empty()) && other.knows_cell(&small.cell)
+            (waited || small.members.is_empty()) && other.knows_cell(&small.cell)
         });
         pair.map(|(small, other)| merge::delegate(small, other))
             .transpose()
@@ -159,7 +157,7 @@ fn smallest_pair<'a>(
         let merged = RecordSize::of(small).merged(RecordSize::of(other));
         few == 0 || merged.reach(facts) <= bytes_max
     };
-    (is_due && facts.records.have_transfers() && fits()).then_some((small, other))
+    (is_due && fits()).then_some((small, other))
 }
 
 /// The split or merge that is due, while the spec only allows it to be shown.

@@ -25,7 +25,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use slotmesh_map::identity::{MemberId, Uid};
-use slotmesh_map::map::WIRE_VERSION_WITH_REPLICAS;
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::time::Instant;
@@ -33,7 +32,7 @@ use slotmesh_mesh::time::Instant;
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::owners::roles::{JudgedCell, Reason};
-use crate::{KeyChange, KeyOutcome, Readiness, ReplicationBlocked};
+use crate::{KeyChange, KeyOutcome, Readiness};
 
 pub(crate) use adoption::adopt;
 use disks::HoldClock;
@@ -123,34 +122,23 @@ pub(crate) fn slot_owners(facts: &Facts<'_>, drafts: &[Draft]) -> Vec<Vec<SlotOw
     drafts.iter().map(of_draft).collect()
 }
 
-/// What keeps a cluster from having replicas, if its cell speaks that wire version.
-fn blocked_by(facts: &Facts<'_>, wire_version: u16) -> Option<ReplicationBlocked> {
-    let is_outdated = |version| version < WIRE_VERSION_WITH_REPLICAS;
-    if facts.records.wire_version_max.is_some_and(is_outdated) {
-        Some(ReplicationBlocked::OutdatedDefinition)
-    } else if is_outdated(wire_version) {
-        Some(ReplicationBlocked::OutdatedAgents)
-    } else if facts.records.current().count() > 1 || facts.records.in_transit() {
-        Some(ReplicationBlocked::SeveralCells)
-    } else {
-        None
-    }
+/// Replicas need one cell.
+fn has_several_cells(facts: &Facts<'_>) -> bool {
+    facts.records.current().count() > 1 || facts.records.in_transit()
 }
 
-/// The number of primaries that a cell of that wire version should have; `None` if all of its pods
-/// own slots.
-fn desired_primaries(facts: &Facts<'_>, wire_version: u16) -> Option<usize> {
+/// The number of primaries that the cell should have; `None` if all of its pods own slots.
+fn desired_primaries(facts: &Facts<'_>) -> Option<usize> {
     let applies = facts.inventory.selected.is_some()
         && facts.settings.lease_ms.is_none()
-        && blocked_by(facts, wire_version).is_none();
+        && !has_several_cells(facts);
     let desired = facts.policy.primaries.filter(|_| applies);
     desired.map(|count| usize::from(count.max(1)))
 }
 
-/// Whether the pods of these cells are divided into primaries and replicas.
-pub(crate) fn are_replicated(facts: &Facts<'_>, cells: &[JudgedCell<'_>]) -> bool {
-    let mut versions = cells.iter().map(|cell| cell.map.protocol.wire_version);
-    versions.any(|version| desired_primaries(facts, version).is_some())
+/// Whether the pods are divided into primaries and replicas.
+pub(crate) fn are_replicated(facts: &Facts<'_>) -> bool {
+    desired_primaries(facts).is_some()
 }
 
 /// Makes pods keep the slots that they have got in this round, by a promotion or on their return.
@@ -306,7 +294,7 @@ impl Copies {
                     judged.add(Reason::Reserved);
                 }
             }
-            if let Some(desired) = desired_primaries(facts, cell.map.protocol.wire_version) {
+            if let Some(desired) = desired_primaries(facts) {
                 let delay = if self.is_raised {
                     STABLE_AFTER
                 } else {
@@ -328,7 +316,7 @@ impl Copies {
     ) {
         let per_draft = round.owners.iter().zip(round.failed_over);
         for (draft, (owners, failed_over)) in drafts.iter_mut().zip(per_draft) {
-            let desired = desired_primaries(facts, draft.map.protocol.wire_version);
+            let desired = desired_primaries(facts);
             draft.changes.failed_over += failed_over;
             describe_moves(&round.pods, owners, desired.is_some(), draft);
             let map = &mut draft.map;

@@ -19,10 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_map::identity::{Keypair, PublicKey, Uid};
-use slotmesh_map::map::{
-    Map, MapError, WIRE_VERSION_WITH_OWNERSHIP, WIRE_VERSION_WITH_REPLICAS,
-    WIRE_VERSION_WITH_TRANSFERS,
-};
+use slotmesh_map::map::{Map, MapError};
 use slotmesh_map::parking::Parking;
 use slotmesh_map::signed::SignedMap;
 use slotmesh_mesh::machine::Event;
@@ -364,7 +361,7 @@ impl<Reply> PlannerDriver<Reply> {
                     self.versions.follow_write(write.cell(), version);
                     self.on_recorded(now, write);
                 }
-                Err(failure) => self.on_failed_write(now, &write, &failure),
+                Err(failure) => self.on_failed_write(now, &failure),
             }
         }
     }
@@ -522,15 +519,11 @@ impl<Reply> PlannerDriver<Reply> {
 
     /// The write may have succeeded anyway, so the planner goes on from what the records contain
     /// now.
-    fn on_failed_write(&mut self, now: Instant, write: &Write, failure: &RecordFailure) {
-        match (failure, write) {
+    fn on_failed_write(&mut self, now: Instant, failure: &RecordFailure) {
+        match failure {
             // The record was deleted with its namespace, and the cluster is about to follow.
-            (RecordFailure::NamespaceTerminating, _) => self.list_again(FROZEN_RETRY),
-            (RecordFailure::Shortened, Write::Put { map, .. }) => {
-                self.planner.limit_wire_version(earlier_wire_version(map));
-                self.list_again(Duration::ZERO);
-            }
-            (RecordFailure::Conflict(_), _) => self.list_again(CONFLICT_RETRY),
+            RecordFailure::NamespaceTerminating => self.list_again(FROZEN_RETRY),
+            RecordFailure::Conflict(_) => self.list_again(CONFLICT_RETRY),
             _ => self.listing = Listing::Due(now + RETRY),
         }
     }
@@ -567,19 +560,5 @@ impl<Reply> PlannerDriver<Reply> {
             return None;
         }
         self.joiners.remove(&uid).map(|(_, reply)| reply)
-    }
-}
-
-/// The wire version to try after the CRD has dropped a part of this map: the last one without the
-/// map's newest part.
-fn earlier_wire_version(map: &Map) -> u16 {
-    if map.folders.is_some() || !map.idle_owners.is_empty() || map.delays_successors {
-        WIRE_VERSION_WITH_REPLICAS
-    } else if !map.replicas.is_empty() || !map.disks.is_empty() {
-        WIRE_VERSION_WITH_TRANSFERS
-    } else if !map.transfers.is_empty() {
-        WIRE_VERSION_WITH_OWNERSHIP
-    } else {
-        1
     }
 }

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use slotmesh_map::map::{Member, WIRE_VERSION_WITH_SESSIONS};
+use slotmesh_map::map::Member;
 use slotmesh_mesh::time::Instant;
 
 use crate::clock::WallClock;
@@ -43,17 +43,10 @@ impl Facts<'_> {
         self.now >= at
     }
 
-    /// How long slots in use stay. `None` also while agents of an earlier release run: routers
-    /// have the same image, and cannot say what is in use.
+    /// How long slots in use stay.
     pub(crate) fn use_policy(&self) -> Option<UsePolicy> {
-        let policy = self.policy.balancing.keep_slots_in_use?;
-        let cells = self
-            .records
-            .current()
-            .filter(|map| map.active().next().is_some());
-        let version = cells.map(|map| map.protocol.wire_version).min();
-        let is_reported = version.is_none_or(|version| version >= WIRE_VERSION_WITH_SESSIONS);
-        (is_reported && self.inventory.selected.is_some()).then_some(policy)
+        self.inventory.selected.as_ref()?;
+        self.policy.balancing.keep_slots_in_use
     }
 
     pub(crate) fn node_is_lost(&self, member: &Member) -> bool {

@@ -24,6 +24,7 @@ mod inventory;
 mod liveness;
 pub mod load;
 mod members;
+mod migration;
 mod moves;
 mod observation;
 mod owners;
@@ -52,12 +53,11 @@ pub use planner::Planner;
 pub use policy::{Balancing, LoadPolicy, Policy, Settings, Splitting, UsePolicy};
 pub use records::Record;
 pub use report::copies::{
-    AwaitedServers, FailureDomain, HeldSlots, ReplicaReport, Replication, ReplicationBlocked,
-    ShardReport,
+    AwaitedServers, FailureDomain, HeldSlots, ReplicaReport, Replication, ShardReport,
 };
 pub use report::{
-    CellReport, DeadOwners, FrozenCause, Isolation, LeaseProblems, NoSplit, Oversized,
-    OwnerProblems, PlanPreview, PlannerReport, Restructuring, WaitCause, WaitingSlots, some,
+    CellReport, DeadOwners, FrozenCause, LeaseProblems, NoSplit, Oversized, OwnerProblems,
+    PlanPreview, PlannerReport, Restructuring, WaitCause, WaitingSlots, some,
 };
 pub use roster::{Candidate, Joining, LastMap};
 pub use rotation::{RotationStep, RotationWait};

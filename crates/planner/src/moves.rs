@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::limits;
-use slotmesh_map::map::{Map, Member, Move, MoveReason, Owner, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_map::map::{Map, Member, Move, MoveReason, Owner};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
@@ -74,7 +74,7 @@ impl RecentMoves {
     /// The moves of a draft, the newest first.
     fn moves_of(&mut self, facts: &Facts<'_>, draft: &Draft) -> Vec<Move> {
         let map = &draft.map;
-        if map.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS || map.ownership.is_none() {
+        if map.ownership.is_none() {
             return Vec::new();
         }
         let outgoing = map.outgoing();

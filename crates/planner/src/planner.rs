@@ -248,11 +248,6 @@ impl Planner {
         self.batch.begin(now);
     }
 
-    /// The installed CRD does not keep what maps of a newer wire version contain.
-    pub fn limit_wire_version(&mut self, version: u16) {
-        self.inputs.records.wire_version_max = Some(version);
-    }
-
     /// Tells the time since the Unix epoch at `now`. Maps say by it since when a pod is away, so
     /// that the next operator keeps the deadline.
     pub fn set_wall_clock(&mut self, now: Instant, unix: Duration) {
@@ -309,7 +304,7 @@ impl Planner {
     /// An agent has proved its identity, and wants to be listed or to stay so.
     pub fn join(&mut self, now: Instant, candidate: Candidate) -> Joining {
         let inputs = &mut self.inputs;
-        let is_new_process = inputs.roster.speaks(candidate.uid, candidate.key).is_none();
+        let is_first_request = !inputs.roster.has_asked(candidate.uid);
         let joining = inputs.roster.join(now, &inputs.records, candidate);
         match joining {
             Joining::Ahead => {
@@ -319,7 +314,7 @@ impl Planner {
                         .observe_newer(&inputs.settings, &cell, version);
                 }
             }
-            Joining::Listed if !is_new_process => {}
+            Joining::Listed if !is_first_request => {}
             Joining::Waiting if !inputs.records.is_empty() && !inputs.has_departures() => {
                 self.batch.wait_for_joins(now);
             }
@@ -527,7 +522,7 @@ impl Planner {
             }
             Write::Delete { cell } => inputs.records.remove(cell),
         }
-        // One map can call for another: a new directory, a higher wire version, a split.
+        // One map can call for another: a new directory, a split.
         self.alarm = self.alarm.into_iter().chain([now + BATCH]).min();
         self.schedule_follow_up(now);
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_map::identity::Epoch;
-use slotmesh_map::map::{Map, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_map::map::Map;
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::owners::{PROVISIONAL_TOKENS, has_first_successors};
 use slotmesh_mesh::time::Instant;
@@ -46,8 +46,6 @@ pub(crate) struct Records {
     /// still create it. Until then its record must not be deleted, or the late write would revive
     /// it.
     pub(crate) contested: BTreeMap<String, Instant>,
-    /// The newest wire version whose maps the installed CRD keeps whole, if that is an older one.
-    pub(crate) wire_version_max: Option<u16>,
 }
 
 impl Records {
@@ -119,18 +117,6 @@ impl Records {
     pub(crate) fn in_transit(&self) -> bool {
         self.current()
             .any(|map| !map.transfers.is_empty() || !map.delegation.is_empty())
-    }
-
-    /// Whether all agents and the CRD know transfers and merges.
-    pub(crate) fn have_transfers(&self) -> bool {
-        let versions = self.current().map(|map| map.protocol.wire_version);
-        let mut versions = versions.chain(self.wire_version_max);
-        versions.all(|version| version >= WIRE_VERSION_WITH_TRANSFERS)
-    }
-
-    /// Whether a map in force lists replicas.
-    pub(crate) fn have_replicas(&self) -> bool {
-        self.current().any(|map| !map.replicas.is_empty())
     }
 
     /// Slots that no map in force has.

@@ -24,6 +24,9 @@ pub struct PlannerReport {
     pub cells: Vec<CellReport>,
     /// The agents that have asked to join, and wait to be listed.
     pub waiting: BTreeSet<Uid>,
+    /// Names of the members of an earlier release's record that may still run that release. Nothing
+    /// is planned while there are any.
+    pub unconfirmed_agents: Vec<String>,
     /// Why slots do not move, each cause with a message: who, why, and the next command.
     pub frozen: BTreeMap<FrozenCause, String>,
     /// Names of members that failed and are not back, and whose pods still exist.
@@ -47,7 +50,6 @@ pub struct PlannerReport {
     pub cell_members_max: usize,
     pub preview: Option<PlanPreview>,
     pub restructuring: Option<Restructuring>,
-    pub isolation: Option<Isolation>,
     pub oversized: Option<Oversized>,
     /// The pods with slots that would move if they were idle, sorted by name.
     pub waiting_slots: Vec<WaitingSlots>,
@@ -140,15 +142,6 @@ pub enum NoSplit {
     NotAutomatic,
     /// The cluster has all the cells that it may have, or the cell has too few members.
     Impossible,
-}
-
-/// Why each of several cells keeps its own slots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Isolation {
-    /// Some agents do not speak the wire version that has transfers.
-    OutdatedAgents,
-    /// The CRD of GossipCell has no field for them.
-    OutdatedDefinition,
 }
 
 /// Why the operator refuses to plan.

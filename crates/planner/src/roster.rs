@@ -33,10 +33,7 @@ pub struct Candidate {
     pub client_address: SocketAddr,
     /// Weight of the owner on it.
     pub capacity: u16,
-    /// The newest wire version that it speaks.
-    pub wire_version: u16,
-    /// What it says about the newest map that it has had; `None` for a new agent, and for one of
-    /// 0.4.0 or earlier.
+    /// What it says about the newest map that it has had; `None` for a new agent.
     pub last_map: Option<LastMap>,
 }
 
@@ -91,9 +88,8 @@ pub(crate) struct Roster {
     /// Agents that become candidates when the records have caught up with them.
     ahead: BTreeMap<Uid, Candidate>,
     pub(crate) first_join: Option<Instant>,
-    /// The newest wire version of each pod's process, as far as it was reported to this operator.
-    /// Without a key it holds for all processes of the pod.
-    speaks: BTreeMap<Uid, (Option<PublicKey>, u16)>,
+    /// Pods whose agent has asked this operator to join, or has checked in with it.
+    asked: BTreeSet<Uid>,
     leaving: BTreeMap<MemberId, Instant>,
     /// Members whose pod a read from the API server did not find.
     gone: BTreeSet<Uid>,
@@ -110,15 +106,7 @@ pub(crate) struct Roster {
 impl Roster {
     /// If the pod has asked with another key before, the newest one counts.
     pub(crate) fn join(&mut self, now: Instant, records: &Records, agent: Candidate) -> Joining {
-        // Up to 0.6.0, a member that hears nobody asks with a new key, and may keep its old one.
-        let known = self.speaks.get(&agent.uid);
-        let is_same = known.is_some_and(|(key, version)| {
-            *key != Some(agent.key) && *version == agent.wire_version
-        });
-        self.speaks.insert(
-            agent.uid,
-            ((!is_same).then_some(agent.key), agent.wire_version),
-        );
+        self.asked.insert(agent.uid);
         let mut listed = records
             .current()
             .filter_map(|map| map.member(agent.uid))
@@ -185,12 +173,8 @@ impl Roster {
         }
     }
 
-    pub(crate) fn speaks(&self, uid: Uid, key: PublicKey) -> Option<u16> {
-        let reported = self
-            .speaks
-            .get(&uid)
-            .filter(|(known, _)| known.is_none_or(|known| known == key));
-        reported.map(|(_, version)| *version)
+    pub(crate) fn has_asked(&self, uid: Uid) -> bool {
+        self.asked.contains(&uid)
     }
 
     pub(crate) fn leaves_since(&self, member: &Member) -> Option<Instant> {
@@ -255,8 +239,8 @@ impl Roster {
         let pods: BTreeSet<Uid> = listed.iter().map(|id| id.uid).collect();
         self.leaving.retain(|id, _| listed.contains(id));
         self.gone.retain(|uid| pods.contains(uid));
-        self.speaks
-            .retain(|uid, _| pods.contains(uid) || self.candidates.contains_key(uid));
+        self.asked
+            .retain(|uid| pods.contains(uid) || self.candidates.contains_key(uid));
         let away = std::mem::take(&mut self.away);
         let unready = std::mem::take(&mut self.unready);
         for id in listed {

@@ -20,6 +20,7 @@ use crate::Write;
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::liveness::agents::kubernetes_is_credible;
+use crate::migration;
 
 /// How long a rotation waits for a living agent on a node that Kubernetes has lost. After the same
 /// time Kubernetes evicts the other pods of such a node.
@@ -58,11 +59,10 @@ impl RotationStep {
 /// Why the next step may not begin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum RotationWait {
-    /// Records are missing, cannot be trusted, or may still have the old seal.
+    /// Records are missing, cannot be trusted, await their migration, or may still have the old
+    /// seal.
     #[default]
     Records,
-    /// Agents of an earlier release would all join anew at each step.
-    OlderAgents,
     /// The last map of a split or merged cell cannot be signed anew, so its record has to go first.
     Restructuring,
     /// The names of the members that have not confirmed the present step.
@@ -113,12 +113,9 @@ impl Rotation {
     /// Members that the map lists as failed are not waited for: they have to join again anyway.
     pub(crate) fn wait(&self, facts: &Facts<'_>) -> Option<RotationWait> {
         let records = facts.records;
-        if records.is_empty() || !records.are_trusted() {
+        let is_migrating = records.current().any(|map| migration::is_due(map));
+        if records.is_empty() || !records.are_trusted() || is_migrating {
             return Some(RotationWait::Records);
-        }
-        let mut in_use = records.all().filter(|map| map.active().next().is_some());
-        if !in_use.all(|map| map.can_rotate_keys()) {
-            return Some(RotationWait::OlderAgents);
         }
         if records.retired().next().is_some() {
             return Some(RotationWait::Restructuring);

@@ -35,20 +35,12 @@ pub fn is_due(map: &Map, members_max: usize) -> bool {
         && is_possible(map)
 }
 
-/// Whether a cell can be split. If the wire version has no transfers, every slot must be served and
-/// no member failed, because the parts cannot exchange slots later.
+/// Whether a cell can be split.
 pub(crate) fn is_possible(map: &Map) -> bool {
     map.members.len() >= 2 * PART_MEMBERS_MIN
         && map.delegation.is_empty()
-        && (has_transfers(map)
-            || map.served_slots() == map.slots.len()
-                && map.members.iter().all(|member| !member.failed))
         && map.directory.len() < limits::OTHER_CELLS_MAX
         && halves(map).is_some()
-}
-
-fn has_transfers(map: &Map) -> bool {
-    map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS
 }
 
 /// The parent's last map, which names its parts. `None` if no cut leaves enough members on both
@@ -145,8 +137,9 @@ pub fn first_maps(parent: &Map) -> Result<Vec<Map>, MapError> {
             }
         }
     }
-    if has_transfers(parent) {
-        // Dealt out in this order, each zone is divided evenly.
+    // Dealt out in this order, each zone is divided evenly. A stored split of an earlier wire
+    // version names the hashes of maps that were made without that.
+    if parent.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS {
         others.sort_by_key(|member| &member.zone);
     }
     for member in others {
@@ -247,9 +240,7 @@ fn halves(map: &Map) -> Option<[SlotSet; 2]> {
     let smaller = first.min(second) + without_slots;
     let [slots, _] = &mut halves;
     *slots = slots.union(&map.slots.difference(&map.owned()));
-    ((has_transfers(map) || first > 0 && second > 0)
-        && smaller.min(map.members.len() / 2) >= PART_MEMBERS_MIN)
-        .then_some(halves)
+    (smaller.min(map.members.len() / 2) >= PART_MEMBERS_MIN).then_some(halves)
 }
 
 #[cfg(test)]

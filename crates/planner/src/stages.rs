@@ -25,6 +25,8 @@
 //!   writes, at most one for each record
 //! ```
 //!
+//! While a record has an earlier wire version, [`migration`] takes the place of both.
+//!
 //! A step sees what earlier steps wrote into the drafts. It may also query a later step's module
 //! about the recorded maps: "members" asks whether a member is a voter, and whether its pods live.
 
@@ -34,7 +36,7 @@ use std::time::Duration;
 
 use slotmesh_api::Automation;
 use slotmesh_map::identity::Uid;
-use slotmesh_map::map::{Map, Protocol, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_map::map::{Map, Protocol};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::lease::Terms;
 use slotmesh_mesh::load::LoadReport;
@@ -50,6 +52,7 @@ use crate::liveness::{absences, agents};
 use crate::members::disposition::{Disposition, Dispositions};
 use crate::members::freeze::Freezes;
 use crate::members::{self, admission};
+use crate::migration;
 use crate::moves::{self, RecentMoves};
 use crate::owners::listing;
 use crate::owners::quarantine::Quarantine;
@@ -118,6 +121,9 @@ struct Placement {
 impl Stages {
     /// Makes all decisions that are due.
     pub(crate) fn plan(&mut self, facts: &Facts<'_>) -> Result<Vec<Write>, PlanError> {
+        if let Some(writes) = migration::round(facts)? {
+            return Ok(writes);
+        }
         let mut writes: Vec<Write> = facts.records.restore().collect();
         let mut drafts: Vec<Draft> = facts.records.writable().map(Draft::of).collect();
 
@@ -170,6 +176,9 @@ impl Stages {
         &mut self,
         facts: &Facts<'_>,
     ) -> Result<Vec<Write>, PlanError> {
+        if let Some(writes) = migration::round(facts)? {
+            return Ok(writes);
+        }
         let mut writes: Vec<Write> = facts.records.restore().collect();
         let mut drafts: Vec<Draft> = facts.records.writable().map(Draft::of).collect();
         provisional::outrank_tokens(facts, &mut drafts);
@@ -314,7 +323,7 @@ impl Stages {
         let cells = self.roles.judge(facts, dispositions, maps);
         let allowed = Allowed {
             drains: self.may_balance(facts, in_transit),
-            transfers: !in_transit && pool_size(facts, &cells) > 1,
+            transfers: !in_transit && pool_size(facts) > 1,
         };
         let pods = self.copies.read_pods(facts, &cells, drafts);
         let round = self
@@ -362,11 +371,7 @@ impl Stages {
         let is_free = self.may_balance(facts, in_transit) && !has_promotions && !awaits_replacement;
         let may_balance = is_free && agents::are_known(facts);
         self.copies.assign_roles(facts, &mut cells, may_balance);
-        let pool_size = if in_transit {
-            1
-        } else {
-            pool_size(facts, &cells)
-        };
+        let pool_size = if in_transit { 1 } else { pool_size(facts) };
         let conditions = Conditions {
             drains: is_automatic,
             balances: may_balance,
@@ -381,7 +386,7 @@ impl Stages {
         // promotes.
         let rolls = self.rollout.is_progressing(facts, &cells)
             && pinned.is_none()
-            && !copies::are_replicated(facts, &cells);
+            && !copies::are_replicated(facts);
         if may_balance && rolls {
             // A drain does not wait for the end of a rollout.
             let owners = cells.iter_mut().flat_map(|cell| &mut cell.owners);
@@ -538,12 +543,8 @@ fn finish(mut writes: Vec<Write>, drafts: Vec<Draft>) -> Result<Vec<Write>, Plan
 }
 
 /// How many cells share their slots: all, or each keeps its own.
-pub(crate) fn pool_size(facts: &Facts<'_>, cells: &[JudgedCell<'_>]) -> usize {
-    let records = facts.records;
-    let speak = cells
-        .iter()
-        .all(|cell| cell.map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS);
-    if speak && records.are_trusted() && records.have_transfers() && !records.in_transit() {
+pub(crate) fn pool_size(facts: &Facts<'_>) -> usize {
+    if facts.records.are_trusted() && !facts.records.in_transit() {
         usize::MAX
     } else {
         1

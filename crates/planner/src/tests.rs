@@ -5,6 +5,7 @@ mod first_map;
 mod freeze;
 mod harness;
 mod loads;
+mod migration;
 mod owners;
 mod plan;
 mod restore;
@@ -52,7 +53,6 @@ fn candidate(n: u8, process: u8) -> Candidate {
         address: address(7400),
         client_address: address(7402),
         capacity: 100,
-        wire_version: WIRE_VERSION,
         last_map: None,
     }
 }

@@ -175,8 +175,6 @@ pub struct Request {
     pub request: JoinRequest,
     /// The agent's address.
     pub remote: SocketAddr,
-    /// The newest wire version that the agent speaks.
-    pub wire_version: u16,
     /// Sends the answer.
     pub responder: Responder,
 }
@@ -310,9 +308,7 @@ impl Listener {
             .map_err(endpoint::tls_error)?
             .with_no_client_auth()
             .with_cert_resolver(certificates);
-        let joins = settings::ALPN_JOIN.map(|(protocol, _)| protocol.to_vec());
-        tls.alpn_protocols = joins.into();
-        tls.alpn_protocols.push(settings::ALPN_LEADER.to_vec());
+        tls.alpn_protocols = vec![settings::ALPN_JOIN.to_vec(), settings::ALPN_LEADER.to_vec()];
         let config = endpoint::quic_server(tls)?;
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
         let (leads, leading) = watch::channel(false);
@@ -407,7 +403,6 @@ async fn listen(
                     let request = Request {
                         request,
                         remote,
-                        wire_version: spoken(&connection),
                         responder,
                     };
                     if requests.send(request).await.is_ok() {
@@ -443,14 +438,6 @@ async fn receive(incoming: quinn::Incoming) -> Result<Greeting, JoinError> {
         .map_err(broken_off)?;
     let request = JoinRequest::decode(&bytes).map_err(broken_off)?;
     Ok(Greeting::Joins(request, Responder { stream, connection }))
-}
-
-/// The newest wire version that an agent speaks, by the protocol that both sides agreed on.
-fn spoken(connection: &Connection) -> u16 {
-    let agreed = protocol(connection).unwrap_or_default();
-    let joins = settings::ALPN_JOIN.iter();
-    let found = joins.copied().find(|(protocol, _)| agreed == *protocol);
-    found.map_or(1, |(_, version)| version)
 }
 
 fn protocol(connection: &Connection) -> Option<Vec<u8>> {

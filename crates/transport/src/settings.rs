@@ -11,16 +11,9 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 /// ALPN of the mesh; the number is the version of the wire format.
 pub const ALPN_MESH: &[u8] = b"slotmesh/1";
-/// ALPNs of the join endpoint, each with the newest wire version of an agent that offers it. The
-/// messages are the same for all.
-pub const ALPN_JOIN: [(&[u8], u16); 6] = [
-    (b"slotmesh-join/6", 6),
-    (b"slotmesh-join/5", 5),
-    (b"slotmesh-join/4", 4),
-    (b"slotmesh-join/3", 3),
-    (b"slotmesh-join/2", 2),
-    (b"slotmesh-join/1", 1),
-];
+/// ALPN of the join endpoint; the number is the wire version. Agents that speak only an earlier one
+/// can neither join nor check in.
+pub const ALPN_JOIN: &[u8] = b"slotmesh-join/6";
 /// ALPN of operators that watch the leader, on the port of the join endpoint.
 pub const ALPN_LEADER: &[u8] = b"slotmesh-leader/1";
 /// Shortest time between two resets; quinn's default is 20 ms. A process that restarted has to

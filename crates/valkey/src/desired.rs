@@ -11,9 +11,6 @@ use slotmesh_map::slot::SlotSet;
 
 use crate::topology::Node;
 
-/// Time in which an operator lists the disk of a server that an agent has found.
-const DISKS_LISTED_WITHIN: Duration = Duration::from_secs(30);
-
 /// The slots and the role that one server should have, with what the maps say of its peers.
 #[derive(Clone, Debug)]
 pub struct Desired {
@@ -33,7 +30,7 @@ pub struct Desired {
     pub servers: BTreeMap<SocketAddr, Listed>,
     /// The pods whose disks keep their keys, by name, also those that are away.
     pub disks: BTreeMap<String, Disk>,
-    /// None while the cell has agents, an operator or a CRD of 0.3.0.
+    /// `None` in a stored map of wire version 4 or earlier.
     pub folders: Option<Folders>,
 }
 
@@ -215,18 +212,11 @@ impl Desired {
         from_here.next().is_some_and(|(next, _)| next.ip() == ip)
     }
 
-    /// How long keys on a disk are waited for; `None` for without end. `known_for` is the time for
-    /// which the agent has known the server.
-    pub(crate) fn hold_time(&self, known_for: Duration) -> Option<Duration> {
-        match &self.folders {
-            Some(folders) => folders.hold_time(),
-            // Such a map shows only that the hold time is zero, by listing no disks. A new one
-            // lists none either.
-            None if self.disks.is_empty() && known_for >= DISKS_LISTED_WITHIN => {
-                Some(Duration::ZERO)
-            }
-            None => Some(HOLD_DEFAULT),
-        }
+    /// How long keys on a disk are waited for; `None` for without end.
+    pub(crate) fn hold_time(&self) -> Option<Duration> {
+        self.folders
+            .as_ref()
+            .map_or(Some(HOLD_DEFAULT), Folders::hold_time)
     }
 
     pub(crate) fn known_folders(&self) -> impl Iterator<Item = &Folder> {

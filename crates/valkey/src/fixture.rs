@@ -95,8 +95,6 @@ pub(crate) struct Servers {
     pub(crate) refusing: Vec<u8>,
     pub(crate) activity: Activity,
     pub(crate) folders: Folders,
-    /// The map is of 0.3.0, and so has no folders.
-    pub(crate) map_is_old: bool,
     pub(crate) followers: BTreeMap<u8, Follower>,
     pub(crate) second: u64,
 }
@@ -148,7 +146,6 @@ impl Servers {
             blocked: BTreeMap::new(),
             refusing: Vec::new(),
             activity: IDLE,
-            map_is_old: false,
             folders: Folders {
                 hold_seconds: HOLD_SECONDS,
                 ..Folders::default()
@@ -285,7 +282,7 @@ impl Servers {
                 .map(|folder| (folder.pod.clone(), Disk::default()))
                 .chain(away.map(|(number, disk)| (name(*number), disk.clone())))
                 .collect(),
-            folders: (!self.map_is_old).then(|| self.folders.clone()),
+            folders: Some(self.folders.clone()),
             servers,
         }
     }

@@ -43,7 +43,6 @@ pub struct Follower {
     histories: Histories,
     absences: Absences,
     missed_moves: MissedMoves,
-    first_answered_at: Option<Instant>,
     answered_at: Option<Instant>,
     life: Life,
     demotion: Demotion,
@@ -212,11 +211,10 @@ impl Follower {
         for address in &survey.refused {
             self.histories.note_refusal(*address);
         }
-        let known_for = now.saturating_since(*self.first_answered_at.get_or_insert(now));
         let gate = Gate {
             now,
             desired,
-            hold_time: desired.hold_time(known_for),
+            hold_time: desired.hold_time(),
             may_save: poll.activity.may_save,
             survey,
             replicas: &self.replicas,

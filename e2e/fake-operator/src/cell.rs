@@ -9,7 +9,7 @@ use anyhow::Result;
 use parking_lot::Mutex;
 use slotmesh_map::identity::{Keypair, PublicKey, Uid};
 use slotmesh_map::join::{JoinRequest, JoinResponse};
-use slotmesh_map::map::{Map, Member, Owner};
+use slotmesh_map::map::{Map, Member, Owner, OwnerSettings, Ownership, Tokens};
 use slotmesh_map::signed::SignedMap;
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::machine::Event;
@@ -64,7 +64,10 @@ pub(crate) fn empty_map(settings: &Settings) -> Map {
         delays_successors: false,
         moves: Vec::new(),
         directory: Vec::new(),
-        ownership: None,
+        ownership: Some(Ownership {
+            settings: OwnerSettings::default(),
+            tokens: Tokens::default(),
+        }),
         leases: None,
     }
 }

@@ -24,31 +24,25 @@ const NEVER: Duration = Duration::from_secs(slotmesh_report::NEVER_SECONDS);
 /// The network of all parts that do not name another one.
 const NETWORK: &str = "network latency 200us jitter 100us loss 1%\n";
 
-/// A benchmark. The aliases are the labels that the parts had in version 0.2.0.
+/// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Part {
     /// One of 10 to 5000 members crashes: until all survivors know
-    #[value(alias = "P1")]
     Crash,
     /// All links lose 10 % or 30 % of their packets: healthy members removed
-    #[value(alias = "P2")]
     Loss,
     /// The same among five members, at 10 %
     LossOfFive,
     /// Members are paused again and again: healthy members removed
-    #[value(alias = "P2s")]
     Stalls,
     /// 10 of 1000 members lose most packets: exactly those are removed
-    #[value(alias = "P3")]
     BadLinks,
     /// 30 % of the members die simultaneously: exactly those are removed
-    #[value(alias = "P3m")]
     MassDeath,
     /// A map changes: its size, how fast it spreads, and how many copies are sent
     #[value(aliases = ["P4", "P4b", "P4z"])]
     Maps,
     /// Bytes that a member sends at rest
-    #[value(alias = "P5")]
     Traffic,
     /// A node or a path loses 1 % or 5 % of its packets: until the operator names it
     PacketLoss,

@@ -9,4 +9,7 @@ pub const RELEASE: &str = "slotmesh";
 /// The chart.
 pub const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/slotmesh");
 /// An unchanged copy of the previous release's chart.
-pub const CHART_BEFORE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/charts/slotmesh-0.1.0");
+pub const CHART_BEFORE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/released/slotmesh-56fe69c9.tgz"
+);

@@ -160,10 +160,8 @@ impl TestCluster {
         arguments.extend([RELEASE, chart, "--namespace", OPERATOR_NAMESPACE]);
         arguments.extend(["--set-json", &tolerations]);
         arguments.extend(["--set", "nodeSelector.slotmesh\\.dev/e2e=control"]);
-        if chart == CHART {
-            // Services do not work on process nodes, and agents would report that.
-            arguments.extend(["--set", "join.service.enabled=false"]);
-        }
+        // Services do not work on process nodes, and agents would report that.
+        arguments.extend(["--set", "join.service.enabled=false"]);
         arguments.extend(["--wait", "--timeout", "120s"]);
         self.plane.helm(&arguments).await.map(drop)
     }

@@ -70,12 +70,7 @@ pub async fn event(
 /// remove it too, but later and for another reason.
 pub async fn found_by_peers(test_cluster: &TestCluster, cluster: &str, agent: &str) -> Result<()> {
     let note = event(test_cluster, cluster, "MembersFailed", agent).await?;
-    // Upgrade tests also see the wording of 0.6.0 and earlier.
-    let wordings = [
-        "as confirmed by other agents",
-        "by the verdict of their peers",
-    ];
-    ensure!(wordings.iter().any(|words| note.contains(words)), "{note}");
+    ensure!(note.contains("as confirmed by other agents"), "{note}");
     Ok(())
 }
 

@@ -28,18 +28,9 @@ const ROOMS: &str = "examples/rooms/rooms.yaml";
 const JOBS: &str = "examples/jobs/jobs.yaml";
 const KEYS: usize = 2000;
 
-/// Whether a scenario belongs to this run: those here need a commit that has their kind of cluster.
+/// Whether a scenario belongs to this run: those here need a commit to upgrade from.
 pub fn applies(scenario: &str) -> bool {
-    let needed = match scenario {
-        "from_agents" | "from_mixed" => "bin",
-        "from_routers" => "bin/slotmesh-router",
-        "from_pods" | "from_cells" => ROOMS,
-        "from_exclusive" => JOBS,
-        "from_valkey" => "deploy/samples/valkey.yaml",
-        "from_valkey_replicas" => "deploy/samples/valkey-replicas.yaml",
-        _ => return true,
-    };
-    released::folder().is_some_and(|folder| folder.join(needed).exists())
+    !scenario.starts_with("from_") || released::folder().is_some()
 }
 
 /// Agents own the slots, in two cells.

@@ -13,7 +13,6 @@ use slotmesh_api::{Automation, GossipCell};
 use slotmesh_e2e::cluster::chart::OPERATOR_USER;
 use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_map::identity::{Keypair, Uid};
-use slotmesh_map::map::WIRE_VERSION;
 use slotmesh_map::seal::SealKey;
 use slotmesh_mesh::time::Instant;
 use slotmesh_operator::cells::record::to_object;
@@ -126,7 +125,6 @@ impl<'a> Cluster<'a> {
                 address: address(1, number),
                 client_address: address(1, number),
                 capacity: 100,
-                wire_version: WIRE_VERSION,
                 last_map: None,
             };
             planner.join(Instant::ZERO, candidate);

@@ -1,4 +1,4 @@
-//! The clients of an earlier release, which applications still have built in.
+//! The clients of the previous release, which applications still have built in.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -20,7 +20,7 @@ use crate::DEADLINE;
 
 const STORED: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/released/clients-0e3728e.tar.gz"
+    "/released/clients-56fe69c9.tar.gz"
 );
 const KEYS: usize = 200;
 const PAUSE: Duration = Duration::from_millis(100);
@@ -54,16 +54,15 @@ impl Programs {
     /// Builds the clients of the commit of `make test-upgrade`, or else the stored clients. The
     /// Rust client is not stored: it needs its workspace.
     pub async fn build() -> Result<Self> {
-        let (folder, built) =
-            match released::folder().filter(|folder| folder.join("clients").is_dir()) {
-                Some(folder) => (folder, &PROGRAMS[..]),
-                None => {
-                    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released-clients");
-                    std::fs::create_dir_all(&folder)?;
-                    succeed(command(&folder, "tar xzf").arg(STORED)).await?;
-                    (folder, &PROGRAMS[..2])
-                }
-            };
+        let (folder, built) = match released::folder() {
+            Some(folder) => (folder, &PROGRAMS[..]),
+            None => {
+                let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released-clients");
+                std::fs::create_dir_all(&folder)?;
+                succeed(command(&folder, "tar xzf").arg(STORED)).await?;
+                (folder, &PROGRAMS[..2])
+            }
+        };
         succeed(&mut command(
             &folder,
             "go -C clients/go build -buildvcs=false ./internal/follow",

@@ -100,7 +100,6 @@ async fn apply(test_cluster: &TestCluster) -> Result<()> {
         .await?;
     let mut spec = fixture::unhurried();
     spec["owners"] = json!({"selector": selector, "port": PORT});
-    // The pod template of these routers depends on the wire version.
     spec["router"] = json!({"key": {"cookie": "sid"}, "missingKey": "Assign"});
     test_cluster.apply_cluster(NAME, &spec).await
 }

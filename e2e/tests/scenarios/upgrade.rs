@@ -1,24 +1,22 @@
-//! SlotMesh was installed with an earlier chart and runs a cluster. It is upgraded to today's
-//! chart. All the time the cluster stays Ready, no agent
-//! restarts or joins again, and every look-up is answered. An agent that joins afterwards proves
-//! that the new operator works.
+//! SlotMesh was installed with the previous chart and runs a cluster. It is upgraded to today's
+//! chart. All the time the cluster stays Ready, no agent restarts or joins again, and every look-up
+//! is answered. An agent that joins afterwards proves that the new operator works.
+
+mod migration;
 
 use anyhow::{Context, Result, ensure};
-use kube::Api;
-use serde_json::Value;
-use slotmesh_api::GossipCell;
-use slotmesh_e2e::cluster::chart::{CHART, CHART_BEFORE, OPERATOR_NAMESPACE, OPERATOR_USER};
-use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
+use slotmesh_e2e::cluster::chart::{CHART, CHART_BEFORE, OPERATOR_USER};
+use slotmesh_e2e::cluster::test_cluster::TestCluster;
 use slotmesh_e2e::observe::lookups::LookUps;
-use slotmesh_e2e::wait;
 
+use crate::Fixture;
 use crate::baseline::Baseline;
-use crate::{DEADLINE, Fixture};
 
 const MEMBERS: u8 = 4;
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     stored_objects_are_valid(test_cluster).await?;
+    migration::outdated_crd(test_cluster).await?;
     remove_everything(test_cluster).await?;
     // Today's programs: `make test-upgrade` runs earlier ones.
     let tag = env!("CARGO_PKG_VERSION");
@@ -28,22 +26,11 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     );
     let new = ["install", "--create-namespace", &images];
     test_cluster.release(&new, CHART_BEFORE).await?;
-    let chart = installed(test_cluster).await?;
     let fixture = Fixture::create(test_cluster, "older", MEMBERS).await?;
-    // That chart's CRD drops the tokens of the first map, so the operator writes a second one.
-    let cells: Api<GossipCell> = Api::namespaced(test_cluster.plane.client(), NAMESPACE);
-    wait::until("a map that the older CRD can store", DEADLINE, async || {
-        let names = test_cluster.cells(fixture.name).await?;
-        let cell = cells.get(names.first().context("no cell")?).await?;
-        Ok((cell.spec.protocol.wire_version == 1).then_some(()))
-    })
-    .await?;
 
     let before = Baseline::read(test_cluster, &fixture).await?;
     let look_ups = LookUps::start(&fixture.agents);
     test_cluster.release(&["upgrade"], CHART).await?;
-    let now = installed(test_cluster).await?;
-    ensure!(now != chart, "both charts are {now}");
     let status = test_cluster.cluster(fixture.name).await?.status;
     let conditions = status.context("no status")?.conditions;
     let is_ready = conditions
@@ -60,10 +47,12 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let new = new.context("the new node has no agent")?;
     let after = Baseline::read(test_cluster, &fixture).await?;
     let tally = look_ups.stop().await?;
-    println!("  helm upgrade from {chart} to {now}: {tally}");
+    println!("  helm upgrade: {tally}");
     tally.ensure_served()?;
     after.ensure_one_join_since(&before, &new)?;
     println!("  one epoch, that of a join; no agent restarted or joined anew, 0 verdicts");
+
+    migration::old_record(test_cluster, fixture.name).await?;
 
     fixture.delete(test_cluster).await?;
     guest.remove().await;
@@ -100,12 +89,4 @@ pub async fn remove_everything(test_cluster: &TestCluster) -> Result<()> {
     test_cluster.uninstall().await?;
     let crds = ["delete", "crd", "-l", "app.kubernetes.io/part-of=slotmesh"];
     test_cluster.plane.kubectl(&crds).await.map(drop)
-}
-
-/// Name and version of the chart that is installed.
-async fn installed(test_cluster: &TestCluster) -> Result<String> {
-    let list = ["list", "-n", OPERATOR_NAMESPACE, "-o", "json"];
-    let list: Value = serde_json::from_str(&test_cluster.plane.helm(&list).await?)?;
-    let chart = list[0]["chart"].as_str();
-    Ok(chart.context("nothing is installed")?.to_owned())
 }

@@ -140,18 +140,6 @@ pub fn reseal(
     to_object(cluster, owner, Some(&RecordVersion(version)), &map, key)
 }
 
-/// Whether the API server dropped a part of the record, because its CRD is that of an earlier
-/// release. A dropped list of moves does not count, because it changes no owner.
-#[must_use]
-pub fn is_shortened(sent: &GossipCell, stored: &GossipCell) -> bool {
-    let parts = |cell: &GossipCell| {
-        seals(&cell.spec)
-            .filter(|(part, _)| *part != moves::PART)
-            .count()
-    };
-    parts(stored) < parts(sent)
-}
-
 const DELAYS_SUCCESSORS: Part = Part::Section(Section::DelaysSuccessors);
 
 /// The parts that a record has, each with its seal.

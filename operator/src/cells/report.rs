@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use slotmesh_api::conditions::reasons;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Map, Member};
 use slotmesh_mesh::convergence::Convergence;
@@ -17,6 +18,7 @@ use slotmesh_planner::{
 use slotmesh_transport::clock;
 use tokio::sync::{mpsc, watch};
 
+use crate::error::Stalled;
 use crate::events::maps::Trickle;
 use crate::events::routine::Routine;
 use crate::events::{self, Event};
@@ -57,8 +59,8 @@ pub(super) struct Reporter {
     packet_loss: PacketLoss,
     pub(super) rotation_wait: Option<RotationWait>,
     pub(super) rotation_step: Option<RotationStep>,
-    /// The operator lacks a permission without which it cannot record maps.
-    forbidden: Option<String>,
+    /// Why the API server refuses all maps until a person acts.
+    refusal: Option<Stalled>,
     /// Why the next map was not recorded.
     unrecorded: Option<String>,
     /// Routers that do not say which slots are in use, by name, each with the last error.
@@ -92,7 +94,7 @@ impl Reporter {
             packet_loss: PacketLoss::inheriting(clock::now(), named_loss),
             rotation_wait: Some(RotationWait::Records),
             rotation_step: None,
-            forbidden: None,
+            refusal: None,
             unrecorded: None,
             unreachable_routers: BTreeMap::new(),
             clock: WallClock::default(),
@@ -120,7 +122,7 @@ impl Reporter {
     pub(super) fn written(&mut self, outcomes: &[WriteOutcome]) {
         if outcomes.iter().all(|outcome| outcome.result.is_ok()) {
             self.unrecorded = None;
-            self.set_forbidden(None);
+            self.set_refusal(None);
         }
         for WriteOutcome { write, result } in outcomes {
             let failure = match result {
@@ -129,17 +131,21 @@ impl Reporter {
             };
             let (cluster, cell) = (&self.cluster, write.cell());
             tracing::warn!(%cluster, cell, %failure, "the map was not recorded");
-            if *failure != RecordFailure::Shortened {
-                self.refused_by_api(failure);
-            }
+            self.refused_by_api(failure);
         }
     }
 
-    /// The API server refused a record. If the operator lacks a permission, the status shows that
-    /// at once. A conflict is not reported, because the next attempt resolves it.
+    /// The API server refused a record. If a person has to act, the status shows that at once. A
+    /// conflict is not reported, because the next attempt resolves it.
     pub(super) fn refused_by_api(&mut self, failure: &RecordFailure) {
-        if matches!(failure, RecordFailure::Forbidden(_)) {
-            self.set_forbidden(Some(failure.to_string()));
+        let reason = match failure {
+            RecordFailure::Forbidden(_) => Some(reasons::FORBIDDEN_BY_RBAC),
+            RecordFailure::UnknownFields(_) => Some(reasons::CRD_OUTDATED),
+            _ => None,
+        };
+        if let Some(reason) = reason {
+            let message = failure.to_string();
+            self.set_refusal(Some(Stalled { reason, message }));
         }
         if !matches!(failure, RecordFailure::Conflict(_)) {
             self.refused(failure.to_string());
@@ -151,13 +157,12 @@ impl Reporter {
         self.unrecorded = Some(why);
     }
 
-    fn set_forbidden(&mut self, forbidden: Option<String>) {
-        self.status.send_if_modified(|status| {
-            let changed = status.forbidden != forbidden;
-            status.forbidden.clone_from(&forbidden);
-            changed
-        });
-        self.forbidden = forbidden;
+    fn set_refusal(&mut self, refusal: Option<Stalled>) {
+        if refusal != self.refusal {
+            self.status
+                .send_modify(|status| status.stalled.clone_from(&refusal));
+            self.refusal = refusal;
+        }
     }
 
     pub(super) fn set_overdue(&mut self, names: Vec<String>) {
@@ -400,7 +405,10 @@ impl Reporter {
             phase: self.phase(&report, inventory),
             degraded: self.degraded(&report, unopened),
             slot_totals: self.slot_totals,
-            forbidden: self.forbidden.clone(),
+            stalled: self
+                .refusal
+                .clone()
+                .or_else(|| self.release_skipped(&report)),
             unrecorded: self.unrecorded.clone(),
             packet_loss: self.packet_loss.places.clone(),
             rotation_wait: self.rotation_wait.clone(),
@@ -419,6 +427,23 @@ impl Reporter {
             *current = status;
             changed
         });
+    }
+
+    fn release_skipped(&self, report: &PlannerReport) -> Option<Stalled> {
+        let agents = &report.unconfirmed_agents;
+        (!agents.is_empty()).then(|| Stalled {
+            reason: reasons::RELEASE_SKIPPED,
+            message: format!(
+                "a release before 0.7.0 wrote this cluster's record, and {} may still run it, so \
+                 the operator changes no record or workload. If you restored a backup, this ends \
+                 within a minute. Otherwise upgrade to 0.7.0 first, including any pinned \
+                 agent.image, and wait until this prints 6: kubectl -n {} get gossip {} -o \
+                 jsonpath={{.status.wireVersion}}",
+                some(agents),
+                self.cluster.namespace,
+                self.cluster.name,
+            ),
+        })
     }
 
     fn phase(&self, report: &PlannerReport, inventory: &Inventory) -> CellPhase {

@@ -58,11 +58,11 @@ impl<K: Kubernetes> Store<K> {
     fn count(&self, failure: &RecordFailure) {
         let cause = match failure {
             RecordFailure::Tampered(_) => "tampered",
-            RecordFailure::Invalid(_) => "invalid",
+            RecordFailure::Invalid(_) | RecordFailure::UnknownFields(_) => "invalid",
             RecordFailure::Conflict(_) => "conflict",
             RecordFailure::Forbidden(_) => "forbidden",
             RecordFailure::Unavailable(_) => "unavailable",
-            RecordFailure::Shortened | RecordFailure::NamespaceTerminating => return,
+            RecordFailure::NamespaceTerminating => return,
         };
         self.metrics
             .write_failures

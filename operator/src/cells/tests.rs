@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use slotmesh_map::identity::{Keypair, Uid};
-use slotmesh_map::map::Map;
+use slotmesh_map::map::{Map, OwnerSettings, Ownership, Tokens};
 use slotmesh_map::seal::SealKey;
 use slotmesh_planner::PodFacts;
 use slotmesh_planner::fixture::map;
@@ -212,7 +212,14 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 /// happen, however often the operator is killed, and none happens twice.
 #[tokio::test]
 async fn the_next_operator_continues_a_split_after_a_kill_between_two_steps() {
-    let whole = map(16, 0, 1, 1024);
+    let mut whole = map(16, 0, 1, 1024);
+    whole.ownership = Some(Ownership {
+        settings: OwnerSettings {
+            probe: None,
+            max_unhealthy_percent: Policy::default().balancing.max_unhealthy_percent,
+        },
+        tokens: Tokens::new(vec![(whole.epoch, whole.owned())]),
+    });
     for steps in 0..=3 {
         let store = Store::with(&whole);
         store.allow(steps);
@@ -357,9 +364,9 @@ async fn a_missing_permission_is_reported_until_it_is_granted_again() {
     store.allow(10);
     *store.forbids.lock().unwrap() = true;
     let operator = operator(&store, 15);
-    let reported = || operator.handle.status.borrow().forbidden.clone();
+    let reported = || operator.handle.status.borrow().stalled.clone();
     until("the missing permission", || reported().is_some()).await;
-    let message = reported().unwrap();
+    let message = reported().unwrap().message;
     assert!(message.contains("gossipcells"), "{message}");
     assert!(message.contains("ClusterRole"), "{message}");
     *store.forbids.lock().unwrap() = false;

@@ -166,11 +166,7 @@ impl Failures {
 struct Body {
     slots: String,
     terminating: bool,
-    /// Routers before 0.4.0 lack it.
-    #[serde(default)]
     parks: bool,
-    /// Routers up to 0.4.0 lack it, and the next one.
-    #[serde(default)]
     has_merged_use: bool,
     merged: Option<String>,
 }
@@ -233,7 +229,7 @@ async fn ask(
     let body = http_client::get(router.address, &path, USE_POLL_TIMEOUT).await?;
     let invalid = |error: &dyn std::error::Error| format!("its response is not valid: {error}");
     let body: Body = serde_json::from_slice(&body).map_err(|error| invalid(&error))?;
-    // A router that cannot park must not stop all moves, as during an upgrade.
+    // A router that was started without `keepSlotsInUse` must not stop all moves.
     if let (Err(error), true) = (parked, body.parks) {
         return Err(format!("it has not parked the slots of a move: {error}"));
     }
@@ -283,7 +279,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_router_that_has_missed_an_update_still_reports() {
-        let body = r#"{"slots": "", "terminating": false, "hasMergedUse": true, "merged": "9:7"}"#;
+        let body = r#"{"slots": "", "terminating": false, "parks": true, "hasMergedUse": true, "merged": "9:7"}"#;
         let router = router_at("/v1/use", body).await;
         let update = Post::new("/v1/merged-use", "token", &json!({}));
         for (update, is_up_to_date) in [(None, true), (Some(update), false)] {
@@ -302,13 +298,14 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_valid_answer_is_a_report() {
-        let valid = r#"{"slots": "1,5-7", "uptimeSeconds": 12, "terminating": true}"#;
+        let valid =
+            r#"{"slots": "1,5-7", "terminating": true, "parks": false, "hasMergedUse": false}"#;
         let report = ask(&router_at("/v1/use", valid).await, None, None, &QUESTION)
             .await
             .unwrap();
         assert_eq!((report.slots.len(), report.is_up_to_date), (4, false));
         assert!(report.terminating);
-        let idle = r#"{"slots": "", "uptimeSeconds": 0, "terminating": false}"#;
+        let idle = r#"{"slots": "", "terminating": false, "parks": false, "hasMergedUse": false}"#;
         assert!(
             ask(&router_at("/v1/use", idle).await, None, None, &QUESTION)
                 .await
@@ -316,7 +313,8 @@ mod tests {
                 .slots
                 .is_empty()
         );
-        let no_slot = r#"{"slots": "16384", "uptimeSeconds": 12, "terminating": false}"#;
+        let no_slot =
+            r#"{"slots": "16384", "terminating": false, "parks": false, "hasMergedUse": false}"#;
         for (path, body, words) in [
             ("/metrics", valid, "404"),
             ("/v1/use", "{}", "not valid"),
@@ -336,12 +334,13 @@ mod tests {
             slots: vec![(5, SlotSet::full())],
         };
         let park = || Some(Post::park(&parking, "token"));
-        let older = r#"{"slots": "", "uptimeSeconds": 12, "terminating": false}"#;
-        ask(&router_at("/v1/use", older).await, None, park(), &QUESTION)
+        let unable =
+            r#"{"slots": "", "terminating": false, "parks": false, "hasMergedUse": false}"#;
+        ask(&router_at("/v1/use", unable).await, None, park(), &QUESTION)
             .await
             .unwrap();
-        let newer = r#"{"slots": "", "uptimeSeconds": 12, "terminating": false, "parks": true}"#;
-        let error = ask(&router_at("/v1/use", newer).await, None, park(), &QUESTION).await;
+        let able = r#"{"slots": "", "terminating": false, "parks": true, "hasMergedUse": false}"#;
+        let error = ask(&router_at("/v1/use", able).await, None, park(), &QUESTION).await;
         assert!(error.unwrap_err().contains("has not parked"));
     }
 

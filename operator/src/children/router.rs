@@ -1,14 +1,12 @@
 //! The Deployment of routers, with its Service and its disruption budget.
 
-mod release;
-
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, KeyInit, Mac};
 use serde_json::{Value, json};
 use sha2::Sha256;
 use slotmesh_api::{
-    KeepSlotsInUseSpec, MissingKey, OwnerProtocol, RouterCookieSpec, RouterKey, RouterSpec, names,
+    KeepSlotsInUseSpec, OwnerProtocol, RouterCookieSpec, RouterKey, RouterSpec, names,
 };
 use slotmesh_map::seal::SealKey;
 
@@ -21,8 +19,6 @@ use super::{
     Child, DEPLOYMENT, DISRUPTION_BUDGET, Kind, Parent, SERVICE, child, labels, platforms,
 };
 
-pub use release::{Release, newer_settings};
-
 /// Replicas of a new Deployment, if the spec names no number.
 pub const INITIAL_REPLICAS: i32 = 2;
 /// For this time a terminating router waits until it has left its Service. It cannot close its
@@ -32,6 +28,22 @@ const KEEP_STREAMS_SECONDS_MIN: i64 = 5;
 const KEEP_STREAMS_SECONDS_WITH_SESSIONS: i64 = 300;
 /// A router exits within 30 s after it has begun to close its streams.
 const EXIT_SECONDS: i64 = 35;
+
+const CONNECTION_REUSE: &str = "SLOTMESH_ROUTER_CONNECTION_REUSE";
+
+/// The fields that this spec sets and that routers of 0.7.0 ignore, each with its environment
+/// variable.
+pub fn newer_settings(router: &RouterSpec) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let set_key = router.cookie.as_ref().and_then(|cookie| cookie.set_key);
+    [
+        router
+            .connection_reuse
+            .map(|_| ("router.connectionReuse", CONNECTION_REUSE)),
+        set_key.map(|_| ("router.cookie.setKey", "SLOTMESH_ROUTER_COOKIE_SET_KEY")),
+    ]
+    .into_iter()
+    .flatten()
+}
 
 /// The token with which routers report load. It is derived, so that every operator makes the same
 /// pod templates.
@@ -54,8 +66,7 @@ fn derive_token(key: &SealKey, purpose: &[u8]) -> Option<String> {
     Some(URL_SAFE_NO_PAD.encode(mac.finalize().into_bytes()))
 }
 
-/// All objects of the routers. Without a `release`, that is before the first map, the Deployment is
-/// left out: routers would have nothing to serve, and be replaced as soon as the release is known.
+/// All objects of the routers.
 ///
 /// # Errors
 /// If the overrides cannot be merged.
@@ -63,14 +74,8 @@ pub fn children(
     parent: &Parent<'_>,
     router: &RouterSpec,
     in_use: Option<&KeepSlotsInUseSpec>,
-    release: Option<Release>,
 ) -> Result<Vec<Child>, PodOverridesError> {
-    let container = container(
-        parent,
-        router,
-        in_use,
-        release.is_some_and(Release::is_after_0_2),
-    );
+    let container = container(parent, router, in_use);
     let deployment = deployment(parent, router, &container, in_use.is_some())?;
     let budget = json!({
         "selector": {"matchLabels": labels::of_routers(parent.name)},
@@ -78,12 +83,11 @@ pub fn children(
         // Routers that cannot start must not block the drain of a node.
         "unhealthyPodEvictionPolicy": "AlwaysAllow",
     });
-    let children = [
-        Some(service(parent, router)),
-        release.map(|_| object(parent, DEPLOYMENT, deployment)),
-        Some(object(parent, DISRUPTION_BUDGET, budget)),
-    ];
-    Ok(children.into_iter().flatten().collect())
+    Ok(vec![
+        service(parent, router),
+        object(parent, DEPLOYMENT, deployment),
+        object(parent, DISRUPTION_BUDGET, budget),
+    ])
 }
 
 /// The names of the routers' objects, without their specs, to find those that are left when
@@ -204,23 +208,15 @@ fn keep_streams_seconds(router: &RouterSpec, keeps_slots: bool) -> i64 {
         .max(KEEP_STREAMS_SECONDS_MIN)
 }
 
-/// Unless the image `is_after_0_2`, the container gets only what a router of 0.2.0 can run with.
 fn container(
     parent: &Parent<'_>,
     router: &RouterSpec,
     in_use: Option<&KeepSlotsInUseSpec>,
-    is_after_0_2: bool,
 ) -> Value {
     // A router that is merely busy must stay: without it the others would be busier still.
-    let on_metrics_port = json!({
-        "httpGet": {"path": "/readyz", "port": "metrics"},
-        "periodSeconds": 1,
-        "timeoutSeconds": 5,
-        "failureThreshold": 3,
-    });
     // GKE checks a Service's pods by their readiness probe if that is on the serving port, and
     // refuses a time-out that is longer than the period.
-    let on_serving_port = json!({
+    let readiness_probe = json!({
         "httpGet": {"path": names::ROUTER_HEALTH_PATH, "port": "http"},
         "periodSeconds": 2,
         "timeoutSeconds": 2,
@@ -235,14 +231,14 @@ fn container(
         "image": parent.agent_image,
         "imagePullPolicy": parent.agent.image_pull_policy.unwrap_or_default(),
         "command": [format!("/{}", names::ROUTER_NAME)],
-        "env": environment(parent, router, in_use, is_after_0_2),
+        "env": environment(parent, router, in_use),
         "ports": [
             {"name": "http", "containerPort": names::PORT_ROUTER, "protocol": "TCP"},
             {"name": "metrics", "containerPort": names::PORT_METRICS, "protocol": "TCP"},
         ],
         "resources": resources,
         "livenessProbe": liveness_probe("metrics"),
-        "readinessProbe": if is_after_0_2 { on_serving_port } else { on_metrics_port },
+        "readinessProbe": readiness_probe,
         "securityContext": container_security(),
         "volumeMounts": in_use.map(|_| [json!({"name": "trust", "mountPath": TRUST_DIR, "readOnly": true})]),
     })
@@ -252,30 +248,24 @@ fn environment(
     parent: &Parent<'_>,
     router: &RouterSpec,
     in_use: Option<&KeepSlotsInUseSpec>,
-    is_after_0_2: bool,
 ) -> Vec<Value> {
     let agents = format!(
         "http://{}:{}",
         names::service(parent.name),
         names::PORT_HTTP
     );
-    let missing_key = match router.missing_key {
-        MissingKey::Assign if !is_after_0_2 => MissingKey::AnyOwner,
-        asked => asked,
-    };
     let mut variables = vec![
         json!({"name": "SLOTMESH_URL", "value": agents}),
         from_field("SLOTMESH_POD_IP", "status.podIP"),
         from_field("SLOTMESH_NODE_NAME", "spec.nodeName"),
         json!({"name": "SLOTMESH_ROUTER_KEY", "value": key_setting(&router.key)}),
-        json!({"name": "SLOTMESH_ROUTER_MISSING_KEY", "value": missing_key}),
+        json!({"name": "SLOTMESH_ROUTER_MISSING_KEY", "value": router.missing_key}),
         json!({"name": "SLOTMESH_ROUTER_OWNER_PROTOCOL", "value": router.owner_protocol}),
     ];
     if in_use.is_some() {
         let file = format!("{TRUST_DIR}/{}", names::TRUST_OPERATOR_TOKENS);
         variables.push(json!({"name": "SLOTMESH_ROUTER_OPERATOR_TOKENS_FILE", "value": file}));
     }
-    // A router of 0.2.0 ignores these.
     for (name, seconds) in [
         ("SLOTMESH_ROUTER_DRAIN_SECONDS", router.drain_seconds),
         (
@@ -286,14 +276,13 @@ fn environment(
         variables
             .extend(seconds.map(|seconds| json!({"name": name, "value": seconds.to_string()})));
     }
-    // Routers up to 0.4.0 ignore it.
     let keep_streams = keep_streams_seconds(router, in_use.is_some());
     if keep_streams != KEEP_STREAMS_SECONDS_MIN {
         let name = "SLOTMESH_ROUTER_KEEP_STREAMS_SECONDS";
         variables.push(json!({"name": name, "value": keep_streams.to_string()}));
     }
     if let Some(reuse) = router.connection_reuse {
-        variables.push(json!({"name": "SLOTMESH_ROUTER_CONNECTION_REUSE", "value": reuse}));
+        variables.push(json!({"name": CONNECTION_REUSE, "value": reuse}));
     }
     if router.access_log == Some(true) {
         variables.push(json!({"name": "SLOTMESH_ROUTER_ACCESS_LOG", "value": "true"}));
@@ -302,7 +291,6 @@ fn environment(
     variables
 }
 
-/// Routers of 0.3.0 and older ignore these.
 fn cookie_settings(cookie: &RouterCookieSpec) -> impl Iterator<Item = Value> {
     let settings = [
         ("NAME", cookie.name.as_deref().map(literal)),

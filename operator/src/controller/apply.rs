@@ -11,13 +11,12 @@ use serde_json::Value;
 use slotmesh_api::GossipCluster;
 use slotmesh_api::conditions::reasons;
 
-use crate::children::router::Release;
 use crate::children::{self, Child, Parent, Trust, router};
 use crate::context::Context;
 use crate::error::Error;
-use crate::interface::{ClusterId, ClusterKeys};
+use crate::interface::{CellPhase, CellStatus, ClusterId, ClusterKeys};
+use crate::labelling::LabelStatus;
 use crate::labelling::fit::selects_label;
-use crate::runtime::TaskReport;
 
 use super::validate::{classify, fitting_a_node, invalid_overrides};
 use drift::{Judgement, Memory};
@@ -32,6 +31,8 @@ pub(super) struct Applied {
     pub(super) paused: Vec<String>,
     /// The DaemonSet stays as it is until the nodes of its agents are labelled.
     pub(super) awaits_labels: bool,
+    /// The DaemonSet and the routers stay as they are: see [`CellStatus::holds_workloads`].
+    pub(super) holds_workloads: bool,
     /// The time after which a child that somebody keeps changing may be corrected again.
     pub(super) retry_after: Option<Duration>,
 }
@@ -50,6 +51,7 @@ impl Applied {
             error: self.error.or(other.error),
             paused: [self.paused, other.paused].concat(),
             awaits_labels: self.awaits_labels || other.awaits_labels,
+            holds_workloads: self.holds_workloads || other.holds_workloads,
             retry_after: self.retry_after.into_iter().chain(other.retry_after).min(),
         }
     }
@@ -61,7 +63,8 @@ pub(super) async fn children(
     cluster: &GossipCluster,
     id: &ClusterId,
     keys: &ClusterKeys,
-    report: &TaskReport,
+    cells: &CellStatus,
+    labels: &LabelStatus,
     memory: &mut Memory,
 ) -> Applied {
     let spec = &cluster.spec;
@@ -92,16 +95,24 @@ pub(super) async fn children(
     // Kubernetes deletes the agents of all other nodes as soon as the DaemonSet selects the label.
     let awaits_labels = cluster.is_beside_pods()
         && match context.views.daemon_set(id) {
-            Some(set) => !selects_label(&set) && !report.labels.may_select,
+            Some(set) => !selects_label(&set) && !labels.may_select,
             // The permission brings a PriorityClass, which would replace the first agents at once.
-            None => report.labels.error.is_some(),
+            None => labels.error.is_some(),
         };
+    let holds_workloads = cells.holds_workloads();
+    let holds_agents = holds_workloads || awaits_labels;
     let agents = Applied {
         awaits_labels,
-        ..apply_agents(context, cluster, id, keys, &parent, awaits_labels, memory).await
+        holds_workloads,
+        ..apply_agents(context, cluster, id, keys, &parent, holds_agents, memory).await
     };
-    let release = report.router_release;
-    agents.and(apply_routers(context, cluster, id, &parent, release, memory).await)
+    // Before the first map, routers would have nothing to serve.
+    let holds_routers = holds_workloads
+        || matches!(
+            cells.phase,
+            CellPhase::Bootstrapping { .. } | CellPhase::WaitingForOldPods { .. }
+        );
+    agents.and(apply_routers(context, cluster, id, &parent, holds_routers, memory).await)
 }
 
 async fn apply_agents(
@@ -110,7 +121,7 @@ async fn apply_agents(
     id: &ClusterId,
     keys: &ClusterKeys,
     parent: &Parent<'_>,
-    awaits_labels: bool,
+    holds_daemon_set: bool,
     memory: &mut Memory,
 ) -> Applied {
     let trust = Trust {
@@ -124,7 +135,7 @@ async fn apply_agents(
     let built = children::agents(parent)
         .map_err(|error| invalid_overrides(id, "agent", &error))
         .and_then(|agents| fitting_a_node(context, id, agents))
-        .map(|agents| desired.extend(Some(agents).filter(|_| !awaits_labels)));
+        .map(|agents| desired.extend(Some(agents).filter(|_| !holds_daemon_set)));
     // The first release named the Service like the cluster, but an application often has a Service
     // of that name. So a cluster with selected pods gets that Service only if it has it already. It
     // comes last, so that a name conflict holds up no other child.
@@ -146,7 +157,7 @@ async fn apply_routers(
     cluster: &GossipCluster,
     id: &ClusterId,
     parent: &Parent<'_>,
-    release: Option<Release>,
+    holds_deployment: bool,
     memory: &mut Memory,
 ) -> Applied {
     let Some(spec) = &cluster.spec.router else {
@@ -159,8 +170,11 @@ async fn apply_routers(
         return Applied::failed(Error::stalled(reasons::FORBIDDEN_BY_RBAC, message.into()));
     }
     let overrides = spec.pod_overrides.as_ref();
-    match router::children(parent, spec, cluster.keep_slots_in_use(), release) {
-        Ok(desired) => apply_all(context, cluster, id, &desired, overrides, memory).await,
+    match router::children(parent, spec, cluster.keep_slots_in_use()) {
+        Ok(mut desired) => {
+            desired.retain(|child| !(holds_deployment && child.is_deployment()));
+            apply_all(context, cluster, id, &desired, overrides, memory).await
+        }
         Err(error) => Applied::failed(invalid_overrides(id, "router", &error)),
     }
 }

@@ -49,6 +49,8 @@ pub struct Rollout {
     pub not_applied: Option<String>,
     /// What a paused cluster is known to lack.
     pub paused_before: Vec<String>,
+    /// Agents and routers are left as they are, so it is not known whether they match the spec.
+    pub holds_workloads: bool,
     /// Agents are replaced only when somebody deletes their pods.
     pub on_delete: bool,
     /// What the DaemonSet reports about its pods; `None` while that is not known.
@@ -325,9 +327,11 @@ fn stalled(cluster: &GossipCluster, known: &Known<'_>) -> ConditionState {
     }
     match known.cell_at_work() {
         Some(cell) => replicas::stalled(cluster, cell).into(),
-        // Of all reasons, only this one comes from the cells.
+        // Only the cells know whether these reasons still apply.
         None => ConditionState::as_before(cluster, types::STALLED)
-            .filter(|before| before.reason == reasons::SEVERAL_CELLS)
+            .filter(|before| {
+                [reasons::SEVERAL_CELLS, reasons::RELEASE_SKIPPED].contains(&before.reason.as_str())
+            })
             .unwrap_or_else(|| None.into()),
     }
 }
@@ -349,6 +353,16 @@ fn reconciling(cluster: &GossipCluster, known: &Known<'_>) -> ConditionState {
             rollout.paused_before.join(", ")
         );
         return Some((reasons::SPEC_NOT_APPLIED, message)).into();
+    }
+    if rollout.holds_workloads {
+        let is_same_spec = cluster
+            .status
+            .as_ref()
+            .is_some_and(|status| status.observed_generation == cluster.metadata.generation);
+        let message = "agents and routers are updated once the records have been read".to_owned();
+        return ConditionState::as_before(cluster, types::RECONCILING)
+            .filter(|_| is_same_spec)
+            .unwrap_or_else(|| Some((reasons::SPEC_NOT_APPLIED, message)).into());
     }
     let set = names::agent(name);
     let message = match &rollout.agents {

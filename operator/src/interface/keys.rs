@@ -70,11 +70,7 @@ impl ClusterKeys {
     /// SHA-256 of each operator token that routers accept, in hex, one a line.
     #[must_use]
     pub fn operator_token_lines(&self) -> String {
-        let line = |keys: &KeySet| {
-            let hash = Sha256::digest(operator_token(&keys.seal));
-            let digits = hash.iter().map(|byte| format!("{byte:02x}"));
-            digits.collect::<String>() + "\n"
-        };
+        let line = |keys: &KeySet| hex::encode(Sha256::digest(operator_token(&keys.seal))) + "\n";
         self.trusted().map(line).collect()
     }
 }

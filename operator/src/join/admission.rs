@@ -82,7 +82,6 @@ pub(super) async fn admit<K: Kubernetes>(
         client_address: SocketAddr::new(ip, names::PORT_HTTP),
         capacity: pod.capacity,
         // The caller replaces it with the version that the connection negotiated.
-        wire_version: 1,
         last_map: last_map_of_request(&request.csr_der)
             .map(|(cell, version)| LastMap { cell, version }),
     })

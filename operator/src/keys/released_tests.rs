@@ -1,9 +1,14 @@
-//! What the operators of earlier releases have stored in a real API server opens whole.
+//! What the operators of earlier releases have stored in a real API server opens whole, and reaches
+//! the current wire version.
 use std::path::Path;
 
+use kube::Resource;
 use serde_json::{Value, from_value, to_value};
 use slotmesh_api::{GossipCell, GossipCluster};
-use slotmesh_map::slot::SLOT_COUNT;
+use slotmesh_map::map::{Map, WIRE_VERSION};
+use slotmesh_map::slot::{SLOT_COUNT, Slot};
+use slotmesh_mesh::time::Instant;
+use slotmesh_planner::{Candidate, Planner, Record, Settings, Write};
 
 use super::*;
 use crate::cells::record::{from_object, to_object};
@@ -48,8 +53,77 @@ fn assert_rotate(steps: &[ClusterKeys; 5]) {
     );
 }
 
+/// What says where keys are, and who may act for them.
+fn data(map: &Map) -> impl PartialEq + std::fmt::Debug {
+    (
+        &map.cell,
+        &map.members,
+        &map.replicas,
+        &map.disks,
+        &map.folders,
+        &map.leases,
+        map.protocol.mode,
+    )
+}
+
+fn token(map: &Map, slot: Slot) -> u64 {
+    let ownership = map.ownership.as_ref();
+    ownership.map_or(map.epoch, |ownership| ownership.tokens.of(slot).unwrap())
+}
+
+/// The maps that a new leader makes of these, once their members have checked in.
+fn migrate(object: &GossipCluster, cluster: &ClusterId, maps: &[Map]) -> Vec<Map> {
+    if maps
+        .iter()
+        .all(|map| map.protocol.wire_version == WIRE_VERSION)
+    {
+        return maps.to_vec();
+    }
+    let at = |seconds: u64| Instant::from_micros(seconds * 1_000_000);
+    let mut planner = Planner::new(Settings {
+        cluster: cluster.uid,
+        namespace: cluster.namespace.clone(),
+        name: cluster.name.clone(),
+        first_epoch: 1,
+        heartbeat_interval_ms: object.heartbeat_interval_milliseconds().unsigned_abs(),
+        lease_ms: object
+            .lease_seconds()
+            .map(|seconds| seconds.unsigned_abs() * 1000),
+    });
+    planner.set_policy(at(0), crate::runtime::policy_of(object));
+    planner.set_records(
+        at(0),
+        maps.iter()
+            .cloned()
+            .map(Arc::new)
+            .map(Record::Valid)
+            .collect(),
+    );
+    assert_eq!(planner.plan(at(60)), Ok(Vec::new()));
+    for member in maps.iter().flat_map(Map::active) {
+        let check_in = Candidate {
+            uid: member.uid,
+            key: member.key,
+            name: member.name.clone(),
+            node: member.node.clone(),
+            zone: member.zone.clone(),
+            address: member.address,
+            client_address: member.address,
+            capacity: 100,
+            last_map: None,
+        };
+        planner.join(at(60), check_in);
+    }
+    let writes = planner.plan(at(70)).unwrap();
+    let raised = |old: &Map| match writes.iter().find(|write| write.cell() == old.cell) {
+        Some(Write::Put { map, .. }) => Map::clone(map),
+        other => panic!("{} got {other:?}", old.cell),
+    };
+    maps.iter().map(raised).collect()
+}
+
 #[test]
-fn stored_clusters_find_their_keys_and_these_open_their_records_and_rotate() {
+fn stored_clusters_find_their_keys_and_these_open_migrate_and_rotate_their_records() {
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../e2e/released/stored");
     for folder in stored.read_dir().unwrap() {
         let folder = folder.unwrap().path();
@@ -79,7 +153,7 @@ fn stored_clusters_find_their_keys_and_these_open_their_records_and_rotate() {
         assert_rotate(&steps);
         let seal = steps[0].signing.seal.clone();
 
-        let mut slots = 0;
+        let mut maps = Vec::new();
         for stored in json("cells.json")["items"].as_array().unwrap() {
             let cell: GossipCell = from_value(stored.clone()).unwrap();
             let map = from_object(&cluster, &cell, &seal).unwrap().map;
@@ -97,8 +171,21 @@ fn stored_clusters_find_their_keys_and_these_open_their_records_and_rotate() {
                 steps.each_ref().map(opens),
                 [true, true, true, false, false]
             );
-            slots += map.slots.len();
+            maps.push(map);
         }
+        let slots: u16 = maps.iter().map(|map| map.slots.len()).sum();
         assert_eq!(slots, SLOT_COUNT, "{folder:?}");
+
+        let raised = migrate(&object, &cluster, &maps);
+        for (old, new) in maps.iter().zip(&raised) {
+            assert_eq!(new.protocol.wire_version, WIRE_VERSION, "{folder:?}");
+            assert_eq!(data(new), data(old), "{folder:?}");
+            for slot in old.owned().iter() {
+                assert!(token(new, slot) >= token(old, slot), "{folder:?}");
+            }
+            let owner = object.controller_owner_ref(&()).unwrap();
+            let written = to_object(&cluster, owner, None, new, &seal).unwrap();
+            assert_eq!(from_object(&cluster, &written, &seal).unwrap().map, *new);
+        }
     }
 }

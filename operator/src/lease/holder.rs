@@ -68,8 +68,8 @@ impl HolderWatch {
         }
     }
 
-    /// Follows the Lease that was read, of another process; `None` if there is none to watch. A
-    /// holder of an earlier release cannot be watched either, so its Lease has to run out.
+    /// Follows the Lease that was read, of another process; `None` if there is none to watch. Then
+    /// the Lease has to run out.
     pub(super) fn follow(&mut self, lease: Option<&Lease>) {
         let holder = lease.and_then(Holder::of);
         if self.watched.as_ref().map(|(watched, _)| *watched) == holder {

@@ -15,7 +15,6 @@ use slotmesh_planner::{Balancing, Inventory, LoadPolicy, Policy, Splitting, UseP
 use slotmesh_transport::clock;
 
 use crate::children::labels;
-use crate::children::router::Release;
 use crate::context::Context;
 use crate::error::Error;
 use crate::interface::{ClusterId, RouterPods};
@@ -158,12 +157,7 @@ fn start_view(context: &Context, id: &ClusterId, selector: &Selector) -> Selecte
 
 /// What the operator may do with the cells of a cluster.
 #[must_use]
-pub fn policy_of(cluster: &GossipCluster, routers: Option<Release>) -> Policy {
-    // The planner itself waits for the wire version. It reads that in the same moment as the maps,
-    // so a new leader makes no plan without this setting.
-    let in_use = cluster
-        .keep_slots_in_use()
-        .filter(|_| routers != Some(Release::Unknown));
+pub fn policy_of(cluster: &GossipCluster) -> Policy {
     let balancing = cluster.balancing();
     let (cells, owners) = (cluster.cells(), cluster.spec.owners.as_ref());
     Policy {
@@ -178,7 +172,8 @@ pub fn policy_of(cluster: &GossipCluster, routers: Option<Release>) -> Policy {
             mode: balancing.mode,
             max_unhealthy_percent: u8::try_from(balancing.max_unhealthy_percent).unwrap_or(100),
             load: load_policy(&balancing),
-            keep_slots_in_use: in_use
+            keep_slots_in_use: cluster
+                .keep_slots_in_use()
                 .map(|in_use| use_policy(in_use, cluster.spec.router.as_ref())),
         },
         splitting: Splitting {

@@ -153,9 +153,6 @@ fn status(
             "the records are being read and written. If this persists, check the conditions"
                 .to_owned()
         }
-        Some(RotationWait::OlderAgents) => {
-            "waiting until all agents run 0.4.0 or later, and status.wireVersion is 5".to_owned()
-        }
         Some(RotationWait::Restructuring) => "waiting for a split or merge to finish".to_owned(),
         Some(RotationWait::Members(names)) => {
             waiting_for.extend(names.iter().take(AWAITED_MEMBERS_MAX).cloned());

@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use kube::Resource;
 use slotmesh_api::GossipCluster;
-use slotmesh_api::conditions::reasons;
 use slotmesh_planner::{Inventory, Policy, RotationWait};
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::cells;
-use crate::children::router::Release;
 use crate::context::Context;
 use crate::error::Error;
 use crate::failover::Failover;
@@ -22,8 +20,8 @@ use crate::labelling::Labelling;
 
 use super::epochs::{self, Epochs};
 use super::inputs::{Sources, policy_of};
-use super::reachability::Reachability;
 use super::rotation::Rotation;
+use super::router_reports::RouterPolls;
 use super::{Reports, TaskReport, failover, inheritance, labelling, secrets};
 
 /// Pause after a failure.
@@ -54,7 +52,7 @@ pub(super) async fn run(
         cells: None,
         failover: None,
         labelling: None,
-        reachability: None,
+        router_polls: None,
         rotation: Rotation::default(),
     };
     loop {
@@ -85,7 +83,7 @@ struct ClusterRuntime {
     cells: Option<Cells>,
     failover: Option<Failover>,
     labelling: Option<Labelling>,
-    reachability: Option<Reachability>,
+    router_polls: Option<RouterPolls>,
     rotation: Rotation,
 }
 
@@ -126,7 +124,7 @@ impl ClusterRuntime {
             // The selected pods are still being listed.
             return None;
         }
-        let forbidden = cells.as_ref().and_then(|cells| cells.forbidden.clone());
+        let stalled = cells.as_ref().and_then(|cells| cells.stalled.clone());
         let wait = match &cells {
             Some(cells)
                 if cells.phase != CellPhase::Starting && cells.rotation_step == keys.step =>
@@ -143,7 +141,6 @@ impl ClusterRuntime {
             labelling::follow(&self.context, &cluster, &self.id, selection, cells, running)
         });
         let labels = labels.unwrap_or_default();
-        let forbidden = forbidden.map(|why| Error::stalled(reasons::FORBIDDEN_BY_RBAC, why));
         Some(TaskReport {
             key_rotation,
             generation: cluster.metadata.generation,
@@ -153,12 +150,14 @@ impl ClusterRuntime {
             failover_problem: cells.as_ref().and_then(|cells| {
                 failover::problem(&self.context, &cluster, self.failover.as_ref(), cells)
             }),
-            unreachable_owners: self
-                .reachability
+            routers: self
+                .router_polls
                 .as_ref()
-                .and_then(|reachability| reachability.found.borrow().clone()),
-            router_release: self.router_release(&cluster),
-            error: error.or(forbidden).or(labels.error.clone()),
+                .map(|polls| polls.found.borrow().clone())
+                .unwrap_or_default(),
+            error: error
+                .or(stalled.map(Error::Stalled))
+                .or(labels.error.clone()),
             labels,
             cells,
         })
@@ -181,12 +180,6 @@ impl ClusterRuntime {
         self.context.views.live_cluster(&self.id)
     }
 
-    fn router_release(&self, cluster: &GossipCluster) -> Option<Release> {
-        let cells = self.cells.as_ref();
-        let wire_version = cells.map_or(0, |cells| cells.handle.status.borrow().wire_version());
-        Release::of(cluster, &self.context.agent_image, wire_version)
-    }
-
     /// Passes inventory, policy and routers on, and starts what does not run.
     fn follow(&mut self, cluster: &GossipCluster, keys: &Arc<ClusterKeys>) -> Result<(), Error> {
         let (context, id) = (&self.context, &self.id);
@@ -206,14 +199,14 @@ impl ClusterRuntime {
             None if self.cells.is_some() => {}
             None => return Ok(()),
         }
-        let policy = policy_of(cluster, self.router_release(cluster));
+        let policy = policy_of(cluster);
         send_if_changed(&self.routers, self.sources.routers(context, id, &policy));
         if !policy.routed {
-            self.reachability = None;
-        } else if self.reachability.is_none() {
+            self.router_polls = None;
+        } else if self.router_polls.is_none() {
             let (name, changes) = (id.namespaced_name(), context.views.changes.clone());
             let notify = move || changes.notify(name.clone());
-            self.reachability = Some(Reachability::start(self.routers.subscribe(), notify));
+            self.router_polls = Some(RouterPolls::start(self.routers.subscribe(), notify));
         }
         send_if_changed(&self.policy, policy);
 

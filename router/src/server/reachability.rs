@@ -1,13 +1,16 @@
 //! Tries whether this router can connect to the owners. The operator asks for that, so that it can
-//! name a firewall before the first request fails.
+//! name a firewall before the first request fails. The report also names the settings that this
+//! release reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use clap::CommandFactory;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::config::Config;
 use crate::router::Router;
 use crate::table::Pod;
 
@@ -24,7 +27,16 @@ pub async fn report(router: &Router) -> Value {
     let by_node: BTreeMap<&str, &Pod> = serving.map(|pod| (pod.node.as_str(), pod)).collect();
     let attempts = by_node.into_values().take(NODES_MAX).map(failure);
     let failures = futures::future::join_all(attempts).await;
-    json!({"unreachable": Vec::from_iter(failures.into_iter().flatten())})
+    let unreachable = Vec::from_iter(failures.into_iter().flatten());
+    json!({"unreachable": unreachable, "settings": settings()})
+}
+
+/// The names of their environment variables.
+fn settings() -> Vec<String> {
+    Config::command()
+        .get_arguments()
+        .filter_map(|argument| Some(argument.get_env()?.to_str()?.to_owned()))
+        .collect()
 }
 
 async fn failure(pod: &Pod) -> Option<Value> {

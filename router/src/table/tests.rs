@@ -112,7 +112,7 @@ fn a_pod_has_failed_only_if_that_cost_it_its_slots() {
         ("a later release", vec![owner(2, "0-1")], &unknown, false),
         ("no successor", vec![unhealthy("")], &json!([]), true),
         (
-            "an agent of 0.1.0",
+            "a map without moves",
             vec![owner(2, "0-1")],
             &json!([]),
             false,

@@ -6,8 +6,6 @@ use super::{files, root};
 
 pub(super) fn files_of(extensions: &[&str]) -> Vec<PathBuf> {
     let mut files = files();
-    // Released charts stay as they were.
-    files.retain(|file| !file.starts_with(root().join("e2e/charts")));
     files.retain(|file| {
         extensions
             .iter()

@@ -1,54 +1,27 @@
-//! Files name the current version, and the charts of earlier releases stay as they were.
+//! Files name the current version, and the chart keeps what the previous release had.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::Value;
 
 use super::root;
-use crate::image::sha256;
 
 #[test]
-fn a_stored_chart_never_changes() {
-    let folder = root().join("e2e/charts");
-    let sums = std::fs::read_to_string(folder.join("SHA256SUMS")).unwrap();
-    let mut listed = Vec::new();
-    for line in sums.lines() {
-        let (sum, file) = line.split_once("  ").unwrap();
-        let bytes = std::fs::read(folder.join(file)).unwrap_or_default();
-        let found = sha256(&bytes);
-        assert_eq!(found, sum, "{file} differs from the release: restore it");
-        listed.push(folder.join(file));
-    }
-    for chart in std::fs::read_dir(&folder).unwrap() {
-        let chart = chart.unwrap().path();
-        let mut found = files(&chart);
-        found.retain(|file| file.parent() != Some(&folder));
-        for file in found {
-            assert!(
-                listed.contains(&file),
-                "{} is not of the release",
-                file.display()
-            );
-        }
-    }
-    assert!(!listed.is_empty());
-}
-
-#[test]
-fn the_chart_keeps_the_values_and_fields_of_released_charts() {
+fn the_chart_keeps_the_values_and_fields_of_the_previous_release() {
+    let folder = tempfile::tempdir().unwrap();
+    let unpacked = Command::new("tar")
+        .arg("-xzf")
+        .arg(root().join("e2e/released/slotmesh-56fe69c9.tgz"))
+        .current_dir(&folder)
+        .status();
+    assert!(unpacked.unwrap().success());
+    let released = settings_of(&folder.path().join("slotmesh"));
+    assert!(released.len() > 50, "only {} were found", released.len());
     let today = settings_of(&root().join("charts/slotmesh"));
-    for chart in std::fs::read_dir(root().join("e2e/charts")).unwrap() {
-        let chart = chart.unwrap().path();
-        if chart.is_dir() {
-            let mut released = settings_of(&chart);
-            // The schema of the first chart allowed it by mistake: no template read it.
-            released.remove("values.agent.image.pullPolicy");
-            assert!(released.len() > 50, "only {} were found", released.len());
-            let gone = Vec::from_iter(released.difference(&today));
-            assert!(gone.is_empty(), "{} had {gone:#?}", chart.display());
-        }
-    }
+    let gone = Vec::from_iter(released.difference(&today));
+    assert!(gone.is_empty(), "the previous release had {gone:#?}");
 }
 
 /// The paths of all values in a chart's schema, and of all fields in its CRDs.

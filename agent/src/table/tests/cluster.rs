@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use slotmesh_map::identity::{Keypair, Uid};
 use slotmesh_map::map::{
     DirectoryEntry, Map, Member, Move, MoveReason, OwnerSettings, Ownership, PreviousOwner, Tokens,
-    Transfer, WIRE_VERSION_WITH_TRANSFERS,
+    Transfer, WIRE_VERSION,
 };
 use slotmesh_map::slot::{Slot, SlotSet};
 use slotmesh_mesh::owners::PROVISIONAL_TOKENS;
@@ -54,7 +54,7 @@ impl Cluster {
             map.members = owners.iter().map(member).collect();
             map.cell = (*cell).to_owned();
             map.slots = owned(&map);
-            map.protocol.wire_version = WIRE_VERSION_WITH_TRANSFERS;
+            map.protocol.wire_version = WIRE_VERSION;
             cluster.maps.insert(map.cell.clone(), map);
         }
         for (cell, _) in cells {

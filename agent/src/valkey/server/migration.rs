@@ -164,7 +164,7 @@ async fn copy_libraries(
     };
     match copied.await {
         Ok(()) => Ok(()),
-        // The agents' user of 0.3.0 can only count libraries.
+        // Users may load the libraries themselves, and let the agents only count them.
         Err(error) if error.code() == Some("NOPERM") => {
             if of_target.libraries >= of_source.libraries {
                 return Ok(());

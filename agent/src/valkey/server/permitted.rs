@@ -338,7 +338,8 @@ async fn bump_epoch(server: &mut Connection, mut commands: Pipeline) -> RedisRes
     }
 }
 
-/// The agents of several sources can attach one replica, and a second command would restart its sync.
+/// The agents of several sources can attach one replica, and a second command would restart its
+/// sync.
 async fn attach(replica: &mut Connection, primary: &str) -> RedisResult<PermitResult> {
     let topology = replica.topology().await?;
     if topology.is_none_or(|topology| topology.me.replica_of.as_deref() == Some(primary)) {

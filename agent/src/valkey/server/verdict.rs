@@ -18,7 +18,7 @@ use super::super::connection::Connection;
 use super::super::pause::Pause;
 
 /// Each poll pauses the writes of a replaced server for this long, which outlasts a restart of the
-/// agent. The probes of 0.5.0 fail while more than 10 s are left.
+/// agent.
 const REPLACED_PAUSE: Duration = Duration::from_secs(20);
 
 /// Whether a server was replaced, and what the agent has done about it.

@@ -38,15 +38,17 @@ fn subject(kind: &str, reason: &str) -> Subject {
         | reasons::WAITING_FOR_OLD_PODS
         | reasons::MEMBERS_FAILED
         | reasons::MEMBERS_MISSING
+        | reasons::RELEASE_SKIPPED
         | reasons::AGENTS_OUTDATED => Subject::Agents,
         reasons::MESH_UNREACHABLE
         | reasons::NO_FAILOVER
         | reasons::MASS_FAILURE
         | reasons::PARTIAL_VIEW => Subject::Mesh,
         reasons::CERTIFICATE_EXPIRING | reasons::KEYS_LOST => Subject::Certificates,
-        reasons::RECORD_TAMPERED | reasons::EPOCH_REGRESSION | reasons::MAP_CONFLICT => {
-            Subject::Records
-        }
+        reasons::RECORD_TAMPERED
+        | reasons::EPOCH_REGRESSION
+        | reasons::MAP_CONFLICT
+        | reasons::CRD_OUTDATED => Subject::Records,
         reasons::NO_ROUTER
         | reasons::ROUTERS_UNAVAILABLE
         | reasons::ROUTERS_OUTDATED

@@ -27,7 +27,6 @@ pub(super) fn data(facts: &Facts) -> Option<Check> {
             selects_other_pods,
             ends_before_its_hand_over,
             replicates_with_anybody,
-            has_old_probes,
             never_returns,
         ];
         checks
@@ -121,26 +120,6 @@ fn replicates_with_anybody(cluster: &GossipCluster, pods: &[Pod]) -> Option<Find
         pod.name_any()
     );
     let next = "configure a replication user, as in deploy/samples/valkey-replicas.yaml";
-    Some(Finding::wrong(what, next))
-}
-
-/// The probes of the sample of 0.5.0, which users have copied.
-fn has_old_probes(cluster: &GossipCluster, pods: &[Pod]) -> Option<Finding> {
-    cluster.spec.owners.as_ref()?.valkey.as_ref()?;
-    let pod = pods.iter().find(|pod| {
-        let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
-        let probes = containers.filter_map(|container| container.readiness_probe.as_ref());
-        let mut words = probes.filter_map(|probe| probe.exec.as_ref()?.command.as_ref());
-        words.any(|words| words.concat().contains("paused_timeout_milliseconds"))
-    })?;
-    let what = format!(
-        "{}: {} still uses the probes from 0.5.0. A CLIENT PAUSE of more than 10 s removes it from \
-         its Service, and a restored copy of it writes to the original",
-        place(cluster),
-        pod.name_any()
-    );
-    let next = "apply the probes from deploy/samples/valkey-replicas.yaml, or migrate to the chart \
-                (see docs/replicas.md)";
     Some(Finding::wrong(what, next))
 }
 

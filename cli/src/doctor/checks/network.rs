@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::doctor::facts::Facts;
 use crate::doctor::report::{Check, Finding};
 
-/// `None` if no loss is reported: agents of earlier releases measure none, so that proves nothing.
+/// `None` if no loss is reported.
 pub(super) fn network(facts: &Facts) -> Option<Check> {
     let clusters = facts.clusters.iter().flatten();
     let statuses = clusters.filter_map(|cluster| cluster.status.as_ref());

@@ -1,5 +1,6 @@
 //! Whether an operator runs, leads, and may do its work.
 
+use crate::screen::age;
 use std::collections::BTreeSet;
 
 use slotmesh_api::pods::{is_finished, is_ready};
@@ -155,8 +156,7 @@ pub(super) fn leader(facts: &Facts) -> Check {
                 let spec = lease.as_ref().and_then(|lease| lease.spec.as_ref());
                 let renewed = spec.and_then(|spec| spec.renew_time.as_ref());
                 let since = renewed.map_or("since it was installed".to_owned(), |renewed| {
-                    let seconds = facts.now.duration_since(renewed.0).as_secs().max(0);
-                    format!("for {}", age(seconds))
+                    format!("for {}", age(renewed.0, facts.now))
                 });
                 let what = format!("{} has had no leader {since}", release.place());
                 let next = format!(
@@ -169,15 +169,6 @@ pub(super) fn leader(facts: &Facts) -> Check {
         }
     }
     Check::new(NAME, findings, some(&leaders))
-}
-
-fn age(seconds: i64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    }
 }
 
 pub(super) fn permissions(facts: &Facts) -> Check {

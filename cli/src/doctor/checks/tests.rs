@@ -589,18 +589,8 @@ fn pods_that_cannot_keep_their_data_are_named() {
     );
     let sample = include_str!("../../../../e2e/manifests/valkey-replicas.yaml");
     assert!(sample.contains("{name: REPLICATION_PASSWORD, value: no-secret}"));
-    let old_probes = format!(
-        "{logs_in}, readinessProbe: {{exec: {{command: [grep, paused_timeout_milliseconds]}}}}"
-    );
-    assert!(!sample.contains("paused_timeout_milliseconds"));
     for (owners, kind, container, words) in [
-        (
-            open,
-            "StatefulSet",
-            old_probes.as_str(),
-            Some("CLIENT PAUSE"),
-        ),
-        (open, "StatefulSet", &logs_in, None),
+        (open, "StatefulSet", logs_in.as_str(), None),
         (
             open,
             "StatefulSet",

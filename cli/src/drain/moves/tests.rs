@@ -80,15 +80,11 @@ fn what_keeps_slots_in_place_is_shown_with_the_next_command() {
 }
 
 #[test]
-fn the_last_owner_of_a_cell_gives_to_other_cells_once_all_can_transfer() {
+fn the_last_owner_of_a_cell_gives_to_other_cells() {
     let (cluster, target) = (fixture::stored().cluster, Target::node("worker-1"));
-    let mut records = fixture::two_cells();
-    for (wire_version, expected) in [(3, (8000, 0)), (2, (0, 1))] {
-        records[1].spec.protocol.wire_version = wire_version;
-        let cells = crate::ownership::read(&records).unwrap();
-        let moves = predict(Change::Drain, &target, &cluster, &cells, &BTreeMap::new()).unwrap();
-        assert_eq!((moves.slots, moves.obstacles.len()), expected);
-    }
+    let cells = crate::ownership::read(&fixture::two_cells()).unwrap();
+    let moves = predict(Change::Drain, &target, &cluster, &cells, &BTreeMap::new()).unwrap();
+    assert_eq!((moves.slots, moves.obstacles.len()), (8000, 0));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What a record says while pods die one after another, once all members speak wire version 5.
+//! What a record says while pods die one after another.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! What a record says about pods whose data outlives them, once all members speak wire version 4.
+//! What a record says about pods whose data outlives them.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

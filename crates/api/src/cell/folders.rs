@@ -1,4 +1,4 @@
-//! What a record says about the folders of Valkey servers, once all members speak wire version 5.
+//! What a record says about the folders of Valkey servers.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

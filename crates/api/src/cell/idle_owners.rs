@@ -1,4 +1,4 @@
-//! What a record says about terminating pods that may end, once all members speak wire version 5.
+//! What a record says about terminating pods that may end.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! What a record says about the last moves of its slots, once all members speak wire version 3.
+//! What a record says about the last moves of its slots.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

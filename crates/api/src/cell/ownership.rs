@@ -1,4 +1,4 @@
-//! What a record says about owners beyond their slots, once all members speak wire version 2.
+//! What a record says about owners beyond their slots.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! What a record says about replicas, once all members speak wire version 4.
+//! What a record says about replicas.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

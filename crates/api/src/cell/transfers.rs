@@ -1,4 +1,4 @@
-//! What a record says about slots on their way to other cells (from wire version 3).
+//! What a record says about slots on their way to other cells.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

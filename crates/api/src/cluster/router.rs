@@ -55,10 +55,7 @@ pub struct RouterSpec {
     #[serde(default)]
     pub owner_protocol: OwnerProtocol,
 
-    /// Which requests may share an HTTP/1.1 connection to an owner. PerClient, the default, gives
-    /// each client connection its own, and closes it after a request with a body. Always shares
-    /// them among all clients, which saves CPU. Use it only if the owners read every request body
-    /// and never respond twice, or one user can receive another's data.
+    /// Which requests may share an HTTP/1.1 connection to an owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_reuse: Option<ConnectionReuse>,
 
@@ -263,7 +260,10 @@ pub enum OwnerProtocol {
     Http2,
 }
 
-/// Which requests may share an HTTP/1.1 connection to an owner.
+/// Which requests may share an HTTP/1.1 connection to an owner. PerClient, the default, gives
+/// each client connection its own, and closes it after a request with a body. Always shares
+/// them among all clients, which saves CPU. Use it only if the owners read every request body
+/// and never respond twice, or one user can receive another's data.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionReuse {
     /// Those of one client connection, until one has a body.

@@ -7,7 +7,7 @@ use super::{Map, MapError, inconsistent};
 
 /// The first wire version whose agents name the successors of a dead pod at once, by the planner's
 /// rule.
-pub const WIRE_VERSION_WITH_FIRST_SUCCESSORS: u16 = 5;
+const WIRE_VERSION_WITH_FIRST_SUCCESSORS: u16 = 5;
 
 pub(crate) fn write(map: &Map) -> impl Serialize {
     map.delays_successors

@@ -9,7 +9,8 @@ use crate::identity::Uid;
 use crate::slot::{Claims, SlotSet};
 use crate::{bounded, limits};
 
-use super::{Map, MapError, WIRE_VERSION_WITH_REPLICAS, inconsistent, limit, text};
+use super::replicas::WIRE_VERSION_WITH_REPLICAS;
+use super::{Map, MapError, inconsistent, limit, text};
 
 /// A pod whose data outlives it. The entry stays after the pod has failed or vanished, until a pod
 /// of that name is healthy or the hold time has passed.

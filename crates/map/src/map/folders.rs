@@ -14,7 +14,7 @@ use super::{Map, MapError, inconsistent, limit, text};
 
 /// The first wire version whose agents report their Valkey servers' IDs and losses, and follow
 /// [`Folders`].
-pub const WIRE_VERSION_WITH_FOLDERS: u16 = 5;
+pub(super) const WIRE_VERSION_WITH_FOLDERS: u16 = 5;
 
 /// How long slots wait for a pod with a disk that is no volume claim, unless the spec sets a time.
 pub const HOLD_DEFAULT: Duration = Duration::from_secs(600);

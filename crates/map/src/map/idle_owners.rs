@@ -10,7 +10,7 @@ use crate::{bounded, limits};
 use super::{Map, MapError, inconsistent, limit};
 
 /// The first wire version whose agents let an idle owner's preStop hook end.
-pub const WIRE_VERSION_WITH_IDLE_OWNERS: u16 = 5;
+const WIRE_VERSION_WITH_IDLE_OWNERS: u16 = 5;
 
 pub(crate) fn write(map: &Map) -> impl Serialize {
     &map.idle_owners

@@ -74,7 +74,6 @@ mod tests {
         let mut map = fixture::map(3);
         map.epoch = epoch;
         map.protocol.mode = Mode::Exclusive;
-        map.protocol.wire_version = super::super::WIRE_VERSION_WITH_OWNERSHIP;
         map.ownership = Some(Ownership {
             settings: OwnerSettings::default(),
             tokens: Tokens::following(&map, &map),

@@ -12,9 +12,6 @@ use crate::slot::{SLOT_COUNT, Slot, SlotSet};
 
 use super::{Map, MapError, limit};
 
-/// The first wire version in which maps contain an [`Ownership`].
-pub const WIRE_VERSION_WITH_OWNERSHIP: u16 = 2;
-
 /// What agents need to know about owners.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ownership {

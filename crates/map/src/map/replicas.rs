@@ -13,7 +13,7 @@ use super::{Map, MapError, Member, Owner, inconsistent, limit};
 
 /// The first wire version whose agents follow replicas and disks. Earlier agents would give the
 /// slots of a dead owner to others, without its data.
-pub const WIRE_VERSION_WITH_REPLICAS: u16 = 4;
+pub(super) const WIRE_VERSION_WITH_REPLICAS: u16 = 4;
 
 /// A listed owner without slots that copies a primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -86,6 +86,7 @@ fn a_map_has_one_byte_form() {
 #[test]
 fn golden_canonical_form() {
     let mut map = map(3);
+    map.protocol.wire_version = 1;
     map.members[1].failed = true;
     map.members[1].zone = "eu-1a".into();
     map.members[2].address = "[fd00::7]:7400".parse().unwrap();

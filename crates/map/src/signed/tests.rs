@@ -115,7 +115,9 @@ fn the_signature_is_checked_before_the_map() {
 
 #[test]
 fn golden_signature() {
-    let signature = signed(map(3)).signature;
+    let mut map = map(3);
+    map.protocol.wire_version = 1;
+    let signature = signed(map).signature;
     let hex: String = signature.as_bytes()[..16]
         .iter()
         .map(|b| format!("{b:02x}"))

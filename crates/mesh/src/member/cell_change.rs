@@ -1,27 +1,20 @@
 //! A split or a merge: each member moves to the cell that lists it.
 //!
-//! ```text
-//!                  first map of a part, not yet known to be one
-//!   in the parent ───────────────────────────────────────────────▶ kept (the newest one only)
-//!     │    │                                                         │ the delegation arrives
-//!     │    └── the delegation, then a map of the part that lists us ─┴─▶ in the part
-//!     └─ the delegation: failed edges in this cell no longer count, no member is reported
-//! ```
+//! A member changes cells on any newer map that lists its process, because the operator lists a
+//! process in one cell at a time. It does not wait for its own cell's last map, the *delegation*:
+//! after a merge, no peer may be left that has it. A member that gets the delegation first reports
+//! no further failures in its cell.
 //!
 //! The same operator key signs the maps of the parent and of its parts. The delegation names the
 //! parts, the epoch at which each begins, and the hash of each first map. A member drops its
 //! statements when it changes cells, because they are about edges of another graph. It keeps the
 //! delegation: the operator sends that only to a few contacts, so a member that missed it can only
 //! get it from members that have already moved.
-//!
-//! From wire version 3 a member does not wait for the delegation, because after a merge no peer may
-//! be left that has it. The operator lists a process in one cell at a time, so a newer map that
-//! lists the process is proof enough.
 
 use std::time::Duration;
 
 use slotmesh_map::identity::Epoch;
-use slotmesh_map::map::{Map, Member, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_map::map::{Map, Member};
 use slotmesh_map::signed::SignedMap;
 
 use super::MemberMachine;
@@ -36,9 +29,6 @@ enum Relation {
     Ours,
     /// It is a map of another part, or of another cell of the cluster.
     Others,
-    /// It lists this member and is newer than the current map. Perhaps the delegation is still on
-    /// its way.
-    Early,
     /// None of these.
     Foreign,
     /// It claims to be the first map of a part, but is a different one.
@@ -57,7 +47,6 @@ impl MemberMachine {
         match self.relation(&map) {
             Relation::Ours => self.change_cell(now, map, source),
             Relation::Others => {}
-            Relation::Early => self.early = Some(map),
             Relation::Foreign => self.refuse("WrongCell"),
             Relation::WrongFirstMap => self.refuse("WrongFirstMap"),
         }
@@ -80,19 +69,16 @@ impl MemberMachine {
         };
         let takes_us =
             theirs.version() > ours.version() && theirs.member(self.me.uid).is_some_and(is_us);
-        let wire_version = ours.protocol.wire_version.max(theirs.protocol.wire_version);
-        if takes_us && wire_version >= WIRE_VERSION_WITH_TRANSFERS {
+        if takes_us {
             return Relation::Ours;
         }
         match part {
             Some(part) if theirs.era != ours.era || theirs.epoch < part.start_epoch => {
                 Relation::Foreign
             }
-            Some(_) if takes_us => Relation::Ours,
             _ if ours.knows_cell(&theirs.cell) || theirs.delegated_to(&ours.cell).is_some() => {
                 Relation::Others
             }
-            _ if takes_us => Relation::Early,
             _ => Relation::Foreign,
         }
     }
@@ -102,15 +88,6 @@ impl MemberMachine {
         !self.map().delegation.is_empty()
     }
 
-    /// After a delegation was applied, moves to the new cell if that cell's map arrived first.
-    pub(super) fn change_cell_if_early(&mut self, now: Instant) {
-        if self.is_delegated()
-            && let Some(map) = self.early.take()
-        {
-            self.on_map_of_another_cell(now, map, None);
-        }
-    }
-
     fn change_cell(
         &mut self,
         now: Instant,
@@ -118,7 +95,6 @@ impl MemberMachine {
         source: Option<(ConnectionId, Duration)>,
     ) {
         let (from_cell, to_cell) = (self.map().cell.clone(), map.map().cell.clone());
-        self.early = None;
         self.delegation = self.is_delegated().then(|| self.signed.clone());
         self.install(now, map);
         // There are no differences between maps of two cells.

@@ -8,8 +8,8 @@
 //! A member that hears nobody checks in too. It keeps its key, because a new one would cost the
 //! cell a map just when agents may be short of CPU.
 //!
-//! A check-in also reports the member's wire version to the operator, which the record does not
-//! store.
+//! Under a map of an earlier wire version, a member checks in once with each operator. That shows
+//! the operator that the member runs a current release, so that it may raise the version.
 
 use std::time::Duration;
 

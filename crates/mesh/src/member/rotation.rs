@@ -34,7 +34,6 @@ impl MemberMachine {
         for connection in self.peers.operators() {
             self.close(connection, CloseReason::Replaced);
         }
-        self.early.take_if(|map| !map.is_signed(keys));
         self.delegation.take_if(|map| !map.is_signed(keys));
         if !self.is_join_address_signed(keys) {
             self.join_address = None;

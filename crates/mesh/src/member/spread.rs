@@ -89,10 +89,10 @@ impl MemberMachine {
             }
             (Kind::Operator, Frame::Applied { .. }) => self.refuse("OperatorsApplied"),
             (Kind::Operator, Frame::Summary(_)) => self.refuse("OperatorsSummary"),
-            (Kind::Operator, Frame::Offer(_)) => self.refuse("OperatorsOffer"),
+            (_, Frame::Offer(_)) => self.refuse("Offer"),
             (Kind::Operator, Frame::Wants { .. }) => self.refuse("OperatorsWants"),
             (Kind::Operator, Frame::LoadRequest) => {
-                let report = self.load.frame(self.map().protocol.wire_version);
+                let report = self.load.frame();
                 self.send(connection, &report);
             }
             (_, Frame::Load(_) | Frame::LoadAndServers(..) | Frame::LoadAndMemory(..))
@@ -114,7 +114,6 @@ impl MemberMachine {
             (Kind::Member(_), Frame::Summary(entries)) => {
                 self.on_summary(now, connection, &entries);
             }
-            (Kind::Member(_), Frame::Offer(entries)) => self.on_offer(connection, &entries),
             (Kind::Member(_), Frame::Wants { signers, .. }) => {
                 self.on_wants(now, connection, signers);
             }
@@ -298,9 +297,6 @@ fn is_to_verify(frame: &Frame) -> bool {
 ///          ◀── Wants (what the peer lacks) ───────────────────────────
 ///          ── Statements ────────────────────────────────────────────▶
 /// ```
-///
-/// Members of an earlier version offer single statements in the same way (Offer). This member then
-/// asks for the new ones.
 impl MemberMachine {
     pub(super) fn send_statements(&mut self, to: ConnectionId, mut statements: Vec<Statement>) {
         while !statements.is_empty() {
@@ -345,11 +341,6 @@ impl MemberMachine {
         let reply = true;
         self.send(from, &Frame::Wants { reply, signers });
         self.send_wants(from, &more);
-    }
-
-    pub(super) fn on_offer(&mut self, from: ConnectionId, entries: &[SummaryEntry]) {
-        let signers = self.lacking(entries);
-        self.send_wants(from, &signers);
     }
 
     fn lacking(&self, entries: &[SummaryEntry]) -> Vec<SignerTag> {

@@ -48,7 +48,7 @@ impl OperatorMachine {
 
     pub(super) fn run_trust_rounds(&mut self, now: Instant) {
         let (map, rotation) = (self.signed.map(), &mut self.rotation);
-        if rotation.digest.is_none() || !map.can_rotate_keys() {
+        if rotation.digest.is_none() {
             return;
         }
         rotation.confirmed.retain(|id| self.graph.lists(map, *id));

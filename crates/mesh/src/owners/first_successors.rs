@@ -16,9 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use slotmesh_map::identity::{Epoch, Uid};
-use slotmesh_map::map::{
-    Map, Owner, WIRE_VERSION_WITH_FIRST_SUCCESSORS, WIRE_VERSION_WITH_LOCAL_FAILOVER,
-};
+use slotmesh_map::map::{Map, Owner};
 use slotmesh_map::slot::SlotSet;
 
 use super::{has_too_many_dead, may_take_over, probed_owners};
@@ -50,14 +48,12 @@ pub fn has_first_successors(map: &Map) -> bool {
         .as_ref()
         .is_some_and(|owners| owners.settings.probe.is_some());
     let has_enough_pods = || {
-        map.protocol.wire_version >= WIRE_VERSION_WITH_LOCAL_FAILOVER
-            && may_take_over(map)
-                .nth(LOCAL_FAILOVER_PODS_MIN - 1)
-                .is_some()
+        may_take_over(map)
+            .nth(LOCAL_FAILOVER_PODS_MIN - 1)
+            .is_some()
     };
     let has_data = map.folders.is_some() || !map.replicas.is_empty() || !map.disks.is_empty();
-    map.protocol.wire_version >= WIRE_VERSION_WITH_FIRST_SUCCESSORS
-        && is_probed
+    is_probed
         && map.delegation.is_empty()
         && map.transfers.is_empty()
         && (map.directory.is_empty() || has_enough_pods())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use slotmesh_map::limits;
-use slotmesh_map::map::{Delegation, Map, MapError, WIRE_VERSION_WITH_REPLICAS};
+use slotmesh_map::map::{Delegation, Map, MapError};
 
 use crate::draft::{Draft, epoch_above};
 use crate::records::Records;
@@ -43,9 +43,6 @@ pub(super) fn absorb(draft: &mut Draft, old: &Arc<Map>) {
         }
     }
     map.members.sort_by(|a, b| a.name.cmp(&b.name));
-    if map.protocol.wire_version < WIRE_VERSION_WITH_REPLICAS {
-        return;
-    }
     for disk in &old.disks {
         match map
             .disks

@@ -22,7 +22,6 @@ use slotmesh_map::identity::Uid;
 use slotmesh_map::limits;
 use slotmesh_map::map::{
     Disk, Folders, HOLD_DEFAULT, Map, Replica, SCALED_AWAY_LISTED_FOR, Transfer,
-    WIRE_VERSION_WITH_REPLICAS,
 };
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
@@ -71,19 +70,15 @@ pub(super) fn hold_or_default(facts: &Facts<'_>) -> Option<Duration> {
         .or_else(|| facts.policy.servers_follow.then(default))
 }
 
-/// How long the slots of a map wait for a pod; `None` if the map is to have no disks.
-pub(super) fn hold_time(facts: &Facts<'_>, map: &Map) -> Option<Duration> {
-    hold_or_default(facts).filter(|time| {
-        !time.is_zero()
-            && facts.inventory.selected.is_some()
-            && map.protocol.wire_version >= WIRE_VERSION_WITH_REPLICAS
-    })
+/// How long slots wait for a pod; `None` if maps are to have no disks.
+pub(super) fn hold_time(facts: &Facts<'_>) -> Option<Duration> {
+    hold_or_default(facts).filter(|time| !time.is_zero() && facts.inventory.selected.is_some())
 }
 
 /// When the wait for a pod ends, by rows 2 to 6; `None` while it lives, or no end is in sight.
-pub(super) fn deadline(facts: &Facts<'_>, pods: &Pods, map: &Map, disk: &Disk) -> Option<Instant> {
+pub(super) fn deadline(facts: &Facts<'_>, pods: &Pods, disk: &Disk) -> Option<Instant> {
     let since = Duration::from_secs(disk.away_since?);
-    let mut time = hold_time(facts, map).unwrap_or_default();
+    let mut time = hold_time(facts).unwrap_or_default();
     if facts.policy.servers_follow && disk.replica_of.is_some() {
         return None; // Row 2.
     }
@@ -236,7 +231,7 @@ pub(super) fn begin_waits(
     owners: &mut Vec<SlotOwner>,
     draft: &mut Draft,
 ) {
-    if hold_time(facts, &draft.map).is_none() {
+    if hold_time(facts).is_none() {
         return;
     }
     let now = facts.clock.unix_seconds(facts.now);
@@ -397,7 +392,7 @@ pub(super) fn update_entries(
     known: &BTreeSet<String>,
     map: &mut Map,
 ) {
-    if hold_time(facts, map).is_none() {
+    if hold_time(facts).is_none() {
         return;
     }
     let reported = &facts.observations.of(&map.cell).copies;
@@ -431,7 +426,7 @@ pub(super) fn update_entries(
 /// Ends the waits whose time is over. Their slots go to a replica that has a disk, or to placement.
 pub(super) fn expire(facts: &Facts<'_>, pods: &Pods, draft: &mut Draft) {
     let map = &draft.map;
-    let is_off = hold_time(facts, map).is_none();
+    let is_off = hold_time(facts).is_none();
     let (began, outgoing) = (facts.observations.of(&map.cell).began, map.outgoing());
     let is_over = |disk: &&Disk| {
         // Without slots or a shard, an entry only tells agents where a server's keys may be.
@@ -443,7 +438,7 @@ pub(super) fn expire(facts: &Facts<'_>, pods: &Pods, draft: &mut Draft) {
         };
         is_off
             || disk.slots.intersection(&outgoing).is_empty()
-                && deadline(facts, pods, map, disk).is_some_and(is_due)
+                && deadline(facts, pods, disk).is_some_and(is_due)
     };
     let over: Vec<Disk> = map.disks.iter().filter(is_over).cloned().collect();
     for disk in &over {

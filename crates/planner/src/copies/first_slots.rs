@@ -50,7 +50,7 @@ fn awaited(
     let mut names = Vec::from_iter(names.cloned());
     names.sort();
 
-    let time = hold_time(facts, &drafts.first()?.map)?;
+    let time = hold_time(facts).filter(|_| !drafts.is_empty())?;
     let until = (!is_endless(time)).then(|| since + time);
     let has_disks = drafts.iter().any(|draft| !draft.map.disks.is_empty());
     let waits = !names.is_empty()

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use slotmesh_map::identity::Uid;
-use slotmesh_map::map::{Folder, Folders, WIRE_VERSION_WITH_FOLDERS};
+use slotmesh_map::map::{Folder, Folders};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::server_reports::ServerReport;
@@ -70,13 +70,11 @@ impl ServerReports {
             let holds = facts.policy.hold.is_some() || names_return || !map.disks.is_empty();
             let hold = hold_or_default(facts).filter(|_| holds).unwrap_or_default();
             let known = map.disks.iter().filter_map(|disk| known.get(&disk.name));
-            let folders = Folders {
+            map.folders = Some(Folders {
                 hold_seconds: u32::try_from(hold.as_secs()).unwrap_or(Folders::HOLD_WITHOUT_END),
                 every_pod_has_disk: facts.policy.hold.is_some(),
                 known: known.cloned().collect(),
-            };
-            let is_understood = map.protocol.wire_version >= WIRE_VERSION_WITH_FOLDERS;
-            map.folders = is_understood.then_some(folders);
+            });
         }
     }
 }

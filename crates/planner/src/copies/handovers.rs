@@ -26,7 +26,7 @@ use crate::owners::roles::Role;
 
 use super::pods::{CopyState, Pod, Pods};
 use super::promotion::{promote, successors};
-use super::{SlotOwner, desired_primaries, disks, note};
+use super::{SlotOwner, are_replicated, desired_primaries, disks, note};
 
 /// How long a drained primary waits for a replica to become ready.
 const DRAIN_WAIT: Duration = Duration::from_secs(600);
@@ -182,8 +182,10 @@ fn decide<'a>(
         Some(_) if terminates => began + time_from(began) / 2,
         Some(_) => since + DRAIN_WAIT,
     };
-    let is_replicated = desired_primaries(facts, map.protocol.wire_version).is_some();
-    if is_replicated && expects_replica(pods, map, owner.uid) && !facts.is_due_or_schedule(until) {
+    if are_replicated(facts)
+        && expects_replica(pods, map, owner.uid)
+        && !facts.is_due_or_schedule(until)
+    {
         return Handover::WaitForReplica { until };
     }
 
@@ -210,7 +212,7 @@ fn decide<'a>(
 
 /// Whether another server would have to evict keys for its part of those of a terminating pod.
 fn would_evict(facts: &Facts<'_>, pods: &Pods, memory: &Memory, map: &Map, pod: Uid) -> bool {
-    let desired = desired_primaries(facts, map.protocol.wire_version);
+    let desired = desired_primaries(facts);
     let others = Vec::from_iter(pods.all().filter(|other| other.lasts()));
     // With enough other pods, an empty one becomes a primary, or the store is scaled down.
     if desired.is_some_and(|desired| others.len() >= desired) {

@@ -76,8 +76,8 @@ impl<'a> Shard<'a> {
 }
 
 /// Updates the replicas of a map whose slots are placed. `is_stable` says whether a shard may be
-/// without a ready replica for a while in order to get a better one. `with_keys` are the pods that had
-/// slots before placement.
+/// without a ready replica for a while in order to get a better one. `with_keys` are the pods that
+/// had slots before placement.
 pub(super) fn pair(
     facts: &Facts<'_>,
     pods: &Pods,

@@ -1,7 +1,7 @@
 //! Adds the shards and the waits for disks to the report.
 
 use slotmesh_map::identity::Uid;
-use slotmesh_map::map::{Disk, Map, WIRE_VERSION_WITH_REPLICAS};
+use slotmesh_map::map::{Disk, Map};
 use slotmesh_map::slot::SlotSet;
 
 use crate::facts::Facts;
@@ -9,7 +9,7 @@ use crate::owners::roles::JudgedCell;
 use crate::{HeldSlots, PlannerReport, ReplicaReport, Replication, ShardReport};
 
 use super::pods::{CopyState, Pods};
-use super::{Copies, blocked_by, disks};
+use super::{Copies, disks, has_several_cells};
 
 impl Copies {
     /// `cells` are the recorded maps.
@@ -35,23 +35,15 @@ impl Copies {
                 .extend(map.disks.iter().filter(is_away).map(|disk| HeldSlots {
                     pod: disk.name.clone(),
                     slots: disk.slots.len(),
-                    until: disks::deadline(facts, &pods, map, disk),
+                    until: disks::deadline(facts, &pods, disk),
                 }));
         }
         report.held.sort_by(|a, b| a.pod.cmp(&b.pod));
         let Some(desired_primaries) = facts.policy.primaries else {
             return;
         };
-        let version = cells
-            .iter()
-            .map(|cell| cell.map.protocol.wire_version)
-            .min();
-        let blocked = version.and_then(|version| blocked_by(facts, version));
-        let candidates = facts.roster.candidates.values();
-        let refused = candidates.filter(|agent| {
-            agent.wire_version < WIRE_VERSION_WITH_REPLICAS && facts.records.have_replicas()
-        });
-        let replicated = cells.iter().filter(|_| blocked.is_none());
+        let has_several_cells = has_several_cells(facts);
+        let replicated = cells.iter().filter(|_| !has_several_cells);
         let mut shards: Vec<_> = replicated
             .flat_map(|cell| self.shards(&pods, cell.map))
             .collect();
@@ -64,13 +56,12 @@ impl Copies {
                 .any(|cell| cell.map.disk(&shard.primary).is_some())
         };
         report.replication = Some(Replication {
-            relies_on_disks: blocked.is_none()
+            relies_on_disks: !has_several_cells
                 && count <= desired_primaries.into()
                 && shards.iter().all(has_disk),
             desired_primaries,
-            blocked,
+            has_several_cells,
             shards,
-            refused_agents: refused.map(|agent| agent.name.clone()).collect(),
         });
     }
 

@@ -37,13 +37,12 @@ pub enum RecordFailure {
     /// The record has changed since `parent` was read: read it again.
     #[error("something else changed the record in the meantime: {0}")]
     Conflict(String),
-    /// It was written, but without what the definition of GossipCell does not know: that is of an
-    /// earlier release.
+    /// The API server refused the record, because it would have dropped these fields.
     #[error(
-        "the CustomResourceDefinition of GossipCell is older than this operator. Apply the CRDs of \
-         this release"
+        "the CustomResourceDefinition of GossipCell is older than this operator ({0}). Apply the \
+         CRDs of this release"
     )]
-    Shortened,
+    UnknownFields(String),
     #[error(
         "the operator is not allowed to access the record: {0}. Compare its ClusterRole with the \
          chart's"

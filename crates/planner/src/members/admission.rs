@@ -4,10 +4,7 @@ use std::collections::BTreeMap;
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::limits;
-use slotmesh_map::map::{
-    Member, Mode, Owner, OwnerSettings, Ownership, WIRE_VERSION, WIRE_VERSION_WITH_FOLDERS,
-    WIRE_VERSION_WITH_OWNERSHIP, WIRE_VERSION_WITH_REPLICAS, WIRE_VERSION_WITH_TRANSFERS,
-};
+use slotmesh_map::map::{Member, Mode, Owner, OwnerSettings, Ownership, WIRE_VERSION};
 
 use crate::Candidate;
 use crate::draft::Draft;
@@ -39,17 +36,9 @@ pub(crate) fn admit(facts: &Facts<'_>, attempts: &mut Attempts, drafts: &mut [Dr
             }
         }
     }
-    let in_transit = facts.records.in_transit();
     // Otherwise an agent of a cell whose record cannot be read would be listed in a second one.
     let all_are_known = facts.records.is_empty() || facts.records.unclaimed().is_empty();
     for candidate in candidates.values() {
-        if in_transit && candidate.wire_version < WIRE_VERSION_WITH_TRANSFERS {
-            continue;
-        }
-        // The agent would give the slots of a dead primary to servers without its keys.
-        if candidate.wire_version < WIRE_VERSION_WITH_REPLICAS && facts.records.have_replicas() {
-            continue;
-        }
         let home = by_pod.get(&candidate.uid).copied().unwrap_or_else(|| {
             let node = by_node.entry(&candidate.node);
             *node.or_insert_with(|| {
@@ -137,14 +126,10 @@ fn list(facts: &Facts<'_>, draft: &mut Draft, candidate: &Candidate) {
     });
 }
 
-/// Sets the protocol of the next map from the spec and from what its members speak.
+/// Sets the protocol of the next map from the spec.
 pub(crate) fn set_protocol(facts: &Facts<'_>, draft: &mut Draft) {
-    let version = wire_version(facts, draft);
     let map = &mut draft.map;
-    map.protocol.wire_version = version;
-    if version < WIRE_VERSION_WITH_FOLDERS {
-        map.folders = None;
-    }
+    map.protocol.wire_version = WIRE_VERSION;
     // Placement sets both anew.
     map.idle_owners.clear();
     map.delays_successors = false;
@@ -155,41 +140,11 @@ pub(crate) fn set_protocol(facts: &Facts<'_>, draft: &mut Draft) {
     };
     let tokens = map.ownership.take().map(|ownership| ownership.tokens);
     let selected = facts.inventory.selected.as_ref();
-    map.ownership = (version >= WIRE_VERSION_WITH_OWNERSHIP).then(|| Ownership {
+    map.ownership = Some(Ownership {
         settings: OwnerSettings {
             probe: selected.and_then(|selected| selected.probe.clone()),
             max_unhealthy_percent: facts.policy.balancing.max_unhealthy_percent,
         },
         tokens: tokens.unwrap_or_default(),
     });
-}
-
-/// The newest wire version that all members speak, including those of the previous map: they must
-/// be able to read the map that no longer lists them.
-fn wire_version(facts: &Facts<'_>, draft: &Draft) -> u16 {
-    // An operator that knows only version 1 keeps the number, and leaves out the ownership.
-    let agreed = match draft.before.ownership {
-        Some(_) => draft.before.protocol.wire_version,
-        None => 1,
-    };
-    // A dead agent must not keep its cell from giving slots away. If it comes back, it joins again.
-    let counts = |member: &&Member| !member.failed || agreed < WIRE_VERSION_WITH_OWNERSHIP;
-    let members = draft.before.members.iter().chain(&draft.map.members);
-    let spoken = members.filter(counts).map(|member| {
-        facts
-            .roster
-            .speaks(member.uid, member.key)
-            .unwrap_or(agreed)
-    });
-    // A cell without agents must be able to give its slots away. It shows nothing about the image.
-    let spoken = spoken
-        .min()
-        .unwrap_or(agreed.max(WIRE_VERSION_WITH_TRANSFERS));
-    let version = spoken.min(facts.records.wire_version_max.unwrap_or(WIRE_VERSION));
-    match facts.settings.lease_ms {
-        _ if !draft.map.transfers.is_empty() => version.max(WIRE_VERSION_WITH_TRANSFERS),
-        // Leases need this wire version, so an older agent cannot take part.
-        Some(_) => version.max(WIRE_VERSION_WITH_OWNERSHIP),
-        None => version,
-    }
 }

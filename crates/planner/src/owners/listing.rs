@@ -118,26 +118,19 @@ fn list_agent(member: &mut Member) {
 fn set_capacities(facts: &Facts<'_>, drafts: &mut [Draft]) {
     let readings: [fn(&PodFacts) -> u16; 3] =
         [|pod| pod.capacity, |pod| pod.weight, |_| CAPACITY_DEFAULT];
-    let together = if facts.records.have_transfers() {
-        usize::MAX
-    } else {
-        1
-    };
-    for drafts in drafts.chunks_mut(together) {
-        for reading in readings {
-            let members = drafts.iter_mut().flat_map(|draft| &mut draft.map.members);
-            let mut anybody = false;
-            for owner in members
-                .filter(|member| !member.failed)
-                .filter_map(|member| member.owners.first_mut())
-            {
-                let pod = facts.inventory.pods.get(&owner.uid);
-                owner.capacity = pod.map_or(owner.capacity, reading);
-                anybody |= owner.capacity > 0;
-            }
-            if anybody {
-                break;
-            }
+    for reading in readings {
+        let members = drafts.iter_mut().flat_map(|draft| &mut draft.map.members);
+        let mut anybody = false;
+        for owner in members
+            .filter(|member| !member.failed)
+            .filter_map(|member| member.owners.first_mut())
+        {
+            let pod = facts.inventory.pods.get(&owner.uid);
+            owner.capacity = pod.map_or(owner.capacity, reading);
+            anybody |= owner.capacity > 0;
+        }
+        if anybody {
+            break;
         }
     }
 }

@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::limits::IDLE_OWNERS_MAX;
-use slotmesh_map::map::WIRE_VERSION_WITH_IDLE_OWNERS;
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::time::Instant;
 
@@ -98,12 +97,10 @@ impl PinnedSlots {
         for draft in drafts {
             draft.changes.interrupted = draft.moved.intersection(&self.interrupted).len();
             let map = &mut draft.map;
-            if map.protocol.wire_version >= WIRE_VERSION_WITH_IDLE_OWNERS {
-                let listed = map.owners().map(|(_, owner)| owner.uid);
-                let idle = listed.filter(|uid| self.idle_owners.binary_search(uid).is_ok());
-                map.idle_owners = idle.take(IDLE_OWNERS_MAX).collect();
-                map.idle_owners.sort_unstable();
-            }
+            let listed = map.owners().map(|(_, owner)| owner.uid);
+            let idle = listed.filter(|uid| self.idle_owners.binary_search(uid).is_ok());
+            map.idle_owners = idle.take(IDLE_OWNERS_MAX).collect();
+            map.idle_owners.sort_unstable();
             fragments::limit_tokens(draft, &self.busy);
         }
     }

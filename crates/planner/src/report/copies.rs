@@ -9,12 +9,11 @@ pub struct Replication {
     pub desired_primaries: u16,
     /// The workload has only as many pods as primaries, and their disks keep the data.
     pub relies_on_disks: bool,
-    /// Why the field has no effect yet. Every pod gets slots meanwhile, and there are no shards.
-    pub blocked: Option<ReplicationBlocked>,
+    /// The field has no effect yet: every pod gets slots, and there are no shards. The cells are
+    /// merged if `cells.mode` is Automatic and `cells.maxMembers` allows it.
+    pub has_several_cells: bool,
     /// The shards, sorted by the name of their primary.
     pub shards: Vec<ShardReport>,
-    /// Names of agents that are not admitted because their release knows no replicas.
-    pub refused_agents: Vec<String>,
 }
 
 /// The Valkey servers without which a new cluster gives no slots.
@@ -24,18 +23,6 @@ pub struct AwaitedServers {
     pub pods: Vec<String>,
     /// When the hold time ends, if it does.
     pub until: Option<Instant>,
-}
-
-/// Why a cluster has no replicas although its spec asks for them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplicationBlocked {
-    /// Some agents do not speak the wire version that has replicas.
-    OutdatedAgents,
-    /// The CRD of GossipCell has no field for them.
-    OutdatedDefinition,
-    /// The cluster has several cells. They are merged if `cells.mode` is Automatic and
-    /// `cells.maxMembers` allows it.
-    SeveralCells,
 }
 
 /// A primary with its replicas.

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use slotmesh_api::Automation;
-use slotmesh_map::map::WIRE_VERSION_WITH_TRANSFERS;
 use slotmesh_mesh::pace::at_pace;
 use slotmesh_mesh::time::Instant;
 
@@ -13,12 +12,13 @@ use crate::cells::{self, transfers};
 use crate::facts::Facts;
 use crate::liveness::agents::{Agent, AgentPod, AgentState, is_catching_up};
 use crate::liveness::pods::{Cause, Liveness, Pending, ProbeProblem};
+use crate::migration;
 use crate::observation::interval;
 use crate::owners::roles::{JudgedCell, Role};
 use crate::records;
 use crate::stages::{Stages, pool_size};
 
-use super::{CellReport, FrozenCause, Isolation, PlanPreview, PlannerReport, Restructuring};
+use super::{CellReport, FrozenCause, PlanPreview, PlannerReport, Restructuring};
 
 /// Time to record the next map. Until then new owners are on their way, and a death is not worth a
 /// report.
@@ -37,6 +37,7 @@ impl PlannerReport {
             .find_map(|map| stages.election.problems(facts, map));
         let mut report = Self {
             waiting: facts.roster.candidates.keys().copied().collect(),
+            unconfirmed_agents: migration::unconfirmed_agents(facts),
             frozen: stages.freezes.causes().clone(),
             failed: lost
                 .filter(|pod| pod.lives())
@@ -71,14 +72,6 @@ impl PlannerReport {
             report
                 .frozen
                 .insert(FrozenCause::OwnersDyingInSequence, message);
-        }
-        if cells.len() > 1 && !records.have_transfers() {
-            report.isolation = Some(match records.wire_version_max {
-                Some(version) if version < WIRE_VERSION_WITH_TRANSFERS => {
-                    Isolation::OutdatedDefinition
-                }
-                _ => Isolation::OutdatedAgents,
-            });
         }
         for (map, cell) in records.current().zip(&cells) {
             let served_slots = report.count_slots(facts, cell);
@@ -231,7 +224,7 @@ fn preview(facts: &Facts<'_>, stages: &Stages, cells: &[JudgedCell<'_>]) -> Opti
         return None;
     }
     stages
-        .pools(cells, pool_size(facts, cells), None)
+        .pools(cells, pool_size(facts), None)
         .find_map(|pool| {
             let (mut moves, load_gain) = stages.balance(facts, &pool).ok()?;
             // Slots without an owner get one in every mode.

@@ -93,7 +93,7 @@ fn a_full_cell_is_split_at_the_highest_setting_too() {
 }
 
 #[test]
-fn only_a_cell_with_all_slots_served_and_no_failed_member_is_split() {
+fn a_cell_above_the_limit_is_split_once_and_whatever_its_health() {
     let well = map(12, 0, 1, 1366);
     assert!(is_due(&well, 11));
     assert!(!is_due(&well, 12), "not above the limit");
@@ -101,10 +101,10 @@ fn only_a_cell_with_all_slots_served_and_no_failed_member_is_split() {
     assert!(!is_due(&small, 1), "no half under 4");
     let mut failed = well.clone();
     failed.members[0].failed = true;
-    assert!(!is_due(&failed, 11));
+    assert!(is_due(&failed, 11));
     let mut ownerless = well.clone();
     ownerless.members[0].owners[0].slots = SlotSet::empty();
-    assert!(!is_due(&ownerless, 11));
+    assert!(is_due(&ownerless, 11));
     let few_owners = map(3, 9, 1, 6000);
     assert!(is_due(&few_owners, 11), "the idle fill up the halves");
     assert!(!is_due(&split(&well).0, 11), "it was split already");

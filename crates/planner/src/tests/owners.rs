@@ -443,37 +443,6 @@ fn more_pods_than_a_member_can_list_are_left_out() {
 }
 
 #[test]
-fn the_wire_version_follows_the_members() {
-    let mut cell = Cell::new(4);
-    cell.run();
-    let version = |cell: &Cell| {
-        let map = cell.planner.map().unwrap();
-        (map.protocol.wire_version, map.ownership.is_some())
-    };
-    assert_eq!(version(&cell), (WIRE_VERSION, true));
-    let old = Candidate {
-        wire_version: 1,
-        ..candidate(9, 9)
-    };
-    cell.planner.join(at(cell.now), old);
-    cell.run();
-    assert_eq!(version(&cell), (1, false));
-    let left = id(&cell.planner, 9);
-    cell.planner.leave(at(cell.now), left);
-    let maps = cell.run();
-    let versions: Vec<u16> = maps
-        .iter()
-        .map(|map| map.map.protocol.wire_version)
-        .collect();
-    assert_eq!(
-        versions,
-        [1, WIRE_VERSION],
-        "the one that left can read the map without it"
-    );
-    assert_eq!(version(&cell), (WIRE_VERSION, true));
-}
-
-#[test]
 fn a_provisional_owner_keeps_its_slots() {
     let mut cell = Cell::new(12);
     cell.run();

@@ -83,9 +83,7 @@ async fn connect(
         .dangerous()
         .with_custom_certificate_verifier(reader.clone())
         .with_no_client_auth();
-    tls.alpn_protocols = settings::ALPN_JOIN
-        .map(|(protocol, _)| protocol.to_vec())
-        .into();
+    tls.alpn_protocols = vec![settings::ALPN_JOIN.to_vec()];
     let not_trusted = |reason: String| JoinError::NotTrusted {
         address: operator,
         reason,

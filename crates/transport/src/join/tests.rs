@@ -63,7 +63,6 @@ async fn one_port_serves_two_clusters() {
     let operator = tokio::spawn(async move {
         for _ in 0..2 {
             let mut asked = listener.next().await.unwrap();
-            assert_eq!(asked.wire_version, slotmesh_map::map::WIRE_VERSION);
             asked
                 .responder
                 .send(&JoinResponse::Certificate {

@@ -29,6 +29,7 @@ fn a_socket_does_not_block_and_its_buffer_size_is_read_without_the_doubling() {
 }
 
 #[test]
-fn agents_offer_the_newest_wire_version_first() {
-    assert_eq!(ALPN_JOIN[0].1, slotmesh_map::map::WIRE_VERSION);
+fn the_join_protocol_names_the_wire_version() {
+    let expected = format!("slotmesh-join/{}", slotmesh_map::map::WIRE_VERSION);
+    assert_eq!(ALPN_JOIN, expected.as_bytes());
 }

@@ -42,7 +42,8 @@ use crate::survey::ServerAnswer;
 
 /// As long as the map goes on listing a pod that was scaled away.
 const REMEMBERED_FOR: Duration = SCALED_AWAY_LISTED_FOR;
-/// A replica goes sooner, because keys would wait for it once the map no longer says why it is gone.
+/// A replica goes sooner, because keys would wait for it once the map no longer says why it is
+/// gone.
 const REPLICA_REMEMBERED_FOR: Duration = Duration::from_secs(SCALED_AWAY_LISTED_FOR.as_secs() / 2);
 
 impl Gate<'_> {

@@ -143,15 +143,6 @@ fn after_a_reinstall_the_servers_own_records_make_slots_wait_for_the_hold_time()
 }
 
 #[test]
-fn a_map_without_folders_gets_time_to_list_disks_before_the_servers_count_as_a_cache() {
-    let mut servers = reinstalled();
-    (servers.at(1).answers, servers.at(1).node.is_up) = (false, false);
-    servers.map_is_old = true;
-    assert!(is_wait_for_disk(&claim(&mut servers, 4, A_WHILE)));
-    assert_eq!(claim(&mut servers, 4, A_WHILE), Ok(Proof::Cache));
-}
-
-#[test]
 fn a_hold_without_end_is_ended_by_a_person() {
     let mut servers = shrinking();
     servers.folders.hold_seconds = Folders::HOLD_WITHOUT_END;

@@ -1,6 +1,5 @@
 //! `skewed-load`: gives the planner exact, skewed loads until it comes to rest, and prints rows of
-//! `make bench-balance` as JSON. With `BASE`, that target also compiles this file in the earlier
-//! release, so it uses nothing that 0.6.0 lacks.
+//! `make bench-balance` as JSON. With `BASE`, that target also runs that commit's version.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +10,6 @@ use anyhow::{Context, Result, bail, ensure};
 use rand::prelude::*;
 use rand_pcg::Pcg64Mcg;
 use slotmesh_map::identity::{Keypair, Uid};
-use slotmesh_map::map::WIRE_VERSION;
 use slotmesh_map::slot::{SLOT_COUNT, SlotSet};
 use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::time::Instant;
@@ -208,7 +206,6 @@ fn agent(number: u8) -> (PodFacts, Candidate) {
         address: address(7400),
         client_address: address(7402),
         capacity: pod.capacity,
-        wire_version: WIRE_VERSION,
         last_map: None,
     };
     (pod, candidate)

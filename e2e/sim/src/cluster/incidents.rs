@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use slotmesh_map::identity::{MemberId, Uid};
-use slotmesh_map::map::WIRE_VERSION;
 use slotmesh_map::slot::Slot;
 
 use super::calls::SlowCalls;
@@ -30,7 +29,6 @@ pub(super) enum Incident {
     RollPods {
         partition: usize,
     },
-    /// The new agents speak the newest wire version.
     RollAgents,
     /// The processes of these pods crash.
     Kill(Vec<String>),
@@ -125,10 +123,7 @@ impl Cluster {
                 kubernetes.app_revision += 1;
                 kubernetes.partition = partition;
             }
-            Incident::RollAgents => {
-                kubernetes.agent_revision += 1;
-                kubernetes.wire_version = WIRE_VERSION;
-            }
+            Incident::RollAgents => kubernetes.agent_revision += 1,
             Incident::Kill(pods) => named(pods)
                 .into_iter()
                 .for_each(|uid| kubernetes.end_process(now, uid)),

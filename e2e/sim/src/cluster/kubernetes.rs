@@ -72,7 +72,6 @@ pub(super) struct Pod {
     pub(super) name: String,
     pub(super) node: usize,
     pub(super) is_agent: bool,
-    pub(super) wire_version: u16,
     pub(super) defect: Option<Defect>,
     pub(super) running_since: Option<Instant>,
     pub(super) crashed_run_began: Option<Instant>,
@@ -161,7 +160,6 @@ pub(super) struct Kubernetes {
     pub(super) partition: usize,
     pub(super) app_revision: u32,
     pub(super) agent_revision: u32,
-    pub(super) wire_version: u16,
     /// Agents that a person has declared ended, each with its incarnation at that time.
     pub(super) declared_ended: BTreeMap<Uid, Epoch>,
     /// Pods of the application whose volume is not attached yet, and nodes whose agent's image is
@@ -194,7 +192,6 @@ impl Kubernetes {
             partition: 0,
             app_revision: 0,
             agent_revision: 0,
-            wire_version: setup.wire_version,
             declared_ended: BTreeMap::new(),
             late_volumes: Vec::new(),
             late_agents: BTreeSet::new(),

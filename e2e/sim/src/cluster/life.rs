@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use slotmesh_map::identity::MemberId;
-use slotmesh_map::map::{Map, WIRE_VERSION};
+use slotmesh_map::map::Map;
 use slotmesh_map::slot::{SLOT_COUNT, Slot};
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::FrozenCause;
@@ -108,9 +108,6 @@ impl Cluster {
         }
         self.run_for(over_at.saturating_since(self.now) + pause)?;
         self.waits.are_disturbed = false;
-        if self.kubernetes.wire_version < WIRE_VERSION {
-            self.inflict(Incident::RollAgents);
-        }
         self.settle()?;
         self.lose_agents_at_rest()
     }
@@ -445,11 +442,9 @@ impl Cluster {
             }
             (15..=17, _) => {
                 // The real operator starts anew when it sees another holder. The planner copes
-                // without that, except in an upgrade: agents report their wire version only to a
-                // new operator.
-                let is_upgrading = self.setup.wire_version < WIRE_VERSION;
+                // without that.
                 let time = self.some_time(16);
-                let to_another = self.rng.random_ratio(2, 3) && !is_upgrading;
+                let to_another = self.rng.random_ratio(2, 3);
                 (
                     handover(after_writes, Handover::LosesLease { time, to_another }),
                     None,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_map::identity::{MemberId, PublicKey, Uid};
-use slotmesh_map::map::{Map, Member, WIRE_VERSION};
+use slotmesh_map::map::{Map, Member};
 use slotmesh_map::signed::SignedMap;
 use slotmesh_mesh::graph::Graph;
 use slotmesh_mesh::limits;
@@ -67,8 +67,7 @@ pub(super) struct Modelled {
     published: BTreeMap<String, Arc<Map>>,
     /// Agents that a map has dropped. They find out when they can be reached.
     dropped: BTreeSet<Uid>,
-    /// When agents check in: to report their wire version to a new operator, or because no operator
-    /// attends to their cell.
+    /// When agents check in, because no operator attends to their cell.
     check_ins: BTreeMap<Uid, Instant>,
     polls: BTreeSet<Instant>,
     keys_made: u64,
@@ -333,10 +332,7 @@ impl Gossip for Modelled {
         PublicKey::from_bytes(super::key_bytes(self.keys_made))
     }
 
-    fn admit(&mut self, now: Instant, node: usize, uid: Uid, key: PublicKey, map: &SignedMap) {
-        if map.map().protocol.wire_version < WIRE_VERSION {
-            self.check_in(now, [uid]);
-        }
+    fn admit(&mut self, now: Instant, node: usize, uid: Uid, key: PublicKey, _: &SignedMap) {
         self.agents.insert(
             uid,
             Agent {
@@ -370,22 +366,16 @@ impl Gossip for Modelled {
         if maps.is_empty() {
             return;
         }
-        let is_new = before.is_empty();
         let mut watches = BTreeMap::new();
         for map in maps.values().map(|(signed, _)| signed.map()) {
             self.spread(map);
             let mut watch = before
                 .remove(&map.cell)
                 .unwrap_or_else(|| Watch::new(now, map));
-            // Agents owe a new operator their wire version as soon as the map has a lower one.
-            let is_lowered = map.protocol.wire_version < watch.map.protocol.wire_version;
             if map.version() > watch.map.version() {
                 watch.follow(map);
             }
             watches.insert(map.cell.clone(), watch);
-            if (is_new || is_lowered) && map.protocol.wire_version < WIRE_VERSION {
-                self.check_in(now, map.active().map(|member| member.uid));
-            }
         }
         let leads = self.watches.keys().all(|other| *other < operator);
         let is_over = |cell: &String, _: &mut _| leads && !watches.contains_key(cell);

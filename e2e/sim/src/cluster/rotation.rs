@@ -168,8 +168,8 @@ impl Cluster {
                 let mut listed = self.records.maps.values().flat_map(|map| map.active());
                 listed.any(|member| !self.kubernetes.reaches(member.uid))
             }
-            // The last members stay listed when they die. Only a new agent can end these waits.
-            Some(RotationWait::OlderAgents | RotationWait::Restructuring) => {
+            // The last members stay listed when they die. Only a new agent can end this wait.
+            Some(RotationWait::Restructuring) => {
                 let mut pods = self.kubernetes.pods.values();
                 !pods.any(|pod| pod.is_agent && self.kubernetes.is_healthy(pod))
             }

@@ -263,7 +263,7 @@ impl Cluster {
         servers.gossip();
         self.run_followers()?;
         let servers = &mut self.servers;
-        // Agents before wire version 5 make no promise.
+        // Agents make no promise before a map has folders.
         let mut maps = self.records.maps.values();
         servers.keys.are_promised |= maps.len() > 0
             && maps.all(|map| map.folders.is_some())

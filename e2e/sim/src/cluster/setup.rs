@@ -5,7 +5,6 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 use slotmesh_map::map::HOLD_DEFAULT;
-use slotmesh_map::map::{WIRE_VERSION, WIRE_VERSION_WITH_OWNERSHIP};
 use slotmesh_planner::{LoadPolicy, Policy, Splitting, UsePolicy};
 
 /// One seed of so many runs the real mesh, which costs much more than the model.
@@ -73,8 +72,6 @@ pub struct Setup {
     pub primaries: Option<u16>,
     /// Whether the placement is `BesidePods` at first; `None` if it never is.
     pub beside_pods: Option<bool>,
-    /// The wire version of the first agents.
-    pub wire_version: u16,
     /// Time after which the application's pods are evicted from a lost node; `None` for never.
     pub toleration: Option<Duration>,
     /// A fault that is put in, to show that the invariants find it.
@@ -97,6 +94,8 @@ pub enum Flaw {
     /// It starts a new planner for each step of a rotation, and tells no planner what the status
     /// says.
     IgnoresStatus,
+    /// It pauses the cluster, although the spec does not.
+    Pauses,
     /// It does not read when containers have crashed.
     IgnoresCrashes,
     /// Routers park nothing.
@@ -136,7 +135,6 @@ impl Setup {
             store: None,
             primaries: None,
             beside_pods: None,
-            wire_version: WIRE_VERSION,
             toleration: None,
             flaw: None,
         }
@@ -168,16 +166,17 @@ impl Setup {
             mixed_capacities: rng.random_ratio(1, 3),
             readiness_probes: rng.random(),
             by_load: rng.random_ratio(1, 12),
-            wire_version: if rng.random_ratio(1, 6) {
-                WIRE_VERSION_WITH_OWNERSHIP
-            } else {
-                WIRE_VERSION
-            },
-            toleration: rng.random_ratio(1, 2).then_some(Duration::from_secs(20)),
             ..Self::new(seed, nodes)
         };
+        // Without this draw, the seeds that tests name would stand for other lives.
+        let _ = rng.random_ratio(1, 6);
+        let toleration = rng.random_ratio(1, 2).then_some(Duration::from_secs(20));
+        let setup = Self {
+            toleration,
+            ..setup
+        };
         let routed = pods.is_some() && rng.random_ratio(3, 5);
-        let may_keep = !exclusive && !setup.by_load && setup.wire_version == WIRE_VERSION;
+        let may_keep = !exclusive && !setup.by_load;
         let keeps_slots = routed && may_keep && rng.random_ratio(4, 5);
         let has_store = pods.is_some() && !keeps_slots && rng.random_ratio(2, 3);
         let is_valkey = has_store && !routed && !exclusive && rng.random_ratio(9, 10);
@@ -232,6 +231,7 @@ impl Setup {
 
     pub(super) fn policy(&self) -> Policy {
         let mut policy = Policy {
+            paused: self.flaw == Some(Flaw::Pauses),
             routed: self.routed && self.flaw != Some(Flaw::IgnoresReadiness),
             servers_follow: self.store.is_some_and(|store| store.is_valkey),
             primaries: self.primaries,

@@ -40,8 +40,8 @@ pub enum Hostility {
     HugeFrames,
     /// Sends frames that it has received, with one bit changed.
     CorruptedFrames,
-    /// Offers statements of all members that are newer than the real ones. A peer that asks for
-    /// them gets the real ones that the hostile member has, or nothing.
+    /// Claims to have statements of all members that are newer than the real ones. A peer that asks
+    /// for them gets the real ones that the hostile member has, or nothing.
     FalseOffers,
     /// Claims to have the newest possible map, a map of a much later era, and another map of this
     /// epoch.
@@ -176,7 +176,7 @@ impl Simulation {
             signer: SignerTag::of(member.id()),
             sequence: INVENTED_SEQUENCE + self.now.as_micros(),
         };
-        Some(Frame::Offer(members.iter().map(entry).collect()).encode())
+        Some(Frame::Summary(members.iter().map(entry).collect()).encode())
     }
 
     fn false_hellos(&self, node: NodeId) -> Vec<Vec<u8>> {

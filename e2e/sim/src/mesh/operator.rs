@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use slotmesh_api::Automation;
 use slotmesh_map::identity::{Epoch, Keypair, PublicKey, Uid};
-use slotmesh_map::map::{Map, MapError, Member, OwnerProbe, WIRE_VERSION};
+use slotmesh_map::map::{Map, MapError, Member, OwnerProbe};
 use slotmesh_map::signed::SignedMap;
 use slotmesh_mesh::machine::Event;
 use slotmesh_mesh::operator::{OperatorConfig, OperatorMachine};
@@ -406,7 +406,6 @@ pub(super) fn candidate(
         address,
         client_address: address,
         capacity: CAPACITY_DEFAULT,
-        wire_version: WIRE_VERSION,
         last_map: None,
     }
 }

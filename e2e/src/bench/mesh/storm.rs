@@ -15,9 +15,7 @@ use rand::{RngExt, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 use serde_json::Value;
 use slotmesh_map::identity::{Keypair, MemberId, Uid};
-use slotmesh_map::map::{
-    HttpProbe, Map, Member, Owner, OwnerProbe, OwnerSettings, Protocol, WIRE_VERSION,
-};
+use slotmesh_map::map::{HttpProbe, Map, Member, Owner, OwnerProbe, OwnerSettings, Protocol};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::graph::Graph;
 use slotmesh_mesh::limits::{USUAL_INTERVAL, WITNESSES};
@@ -84,11 +82,7 @@ async fn round(
     let ip = hosts.address(0);
     // Nothing is ever read from these, so dials and probes meet silence.
     let (mesh, pods) = (UdpSocket::bind((ip, 0))?, TcpListener::bind((ip, 0)).await?);
-    let protocol = Protocol {
-        wire_version: WIRE_VERSION,
-        ..Protocol::default()
-    };
-    let agents = agents::prepare(release, hosts, protocol, run)?;
+    let agents = agents::prepare(release, hosts, Protocol::default(), run)?;
     agents.operator.list(
         scripted_members(mesh.local_addr()?, pods.local_addr()?),
         owner_settings(),

@@ -65,20 +65,13 @@ pub fn usual_spec(kind: Workload) -> Result<Value> {
 /// Upgrades the chart's release to these values. With `FROM`, chart and operator are of that
 /// commit.
 pub async fn release(test_cluster: &TestCluster, values: Option<&str>) -> Result<()> {
-    let mut all = format!("--set=rbac.serviceFailover=true,agent.image.tag={VERSION}");
+    let mut all =
+        format!("--set=rbac.serviceFailover=true,rbac.labelNodes=true,agent.image.tag={VERSION}");
     all.extend(values.map(|values| format!(",{values}")));
-    // Older charts do not know this value.
-    let template = "charts/slotmesh/templates/labelnodes.yaml";
-    if released::folder().is_none_or(|folder| folder.join(template).exists()) {
-        all.push_str(",rbac.labelNodes=true");
-    }
     let Some(folder) = released::folder() else {
         return test_cluster.release(&["upgrade", &all], CHART).await;
     };
-    let all = format!(
-        "{all},image.tag={},join.service.enabled=false",
-        released::TAG
-    );
+    let all = format!("{all},image.tag={}", released::TAG);
     let chart = folder.join("charts/slotmesh").display().to_string();
     test_cluster.release(&["upgrade", &all], &chart).await
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use kube::Api;
 use slotmesh_api::names;
-use slotmesh_e2e::cluster::chart::{CHART, OPERATOR_NAMESPACE};
+use slotmesh_e2e::cluster::chart::CHART;
 use slotmesh_e2e::cluster::node::Nodes;
 use slotmesh_e2e::cluster::test_cluster::{Agent, NAMESPACE, TestCluster};
 use slotmesh_e2e::host::released;
@@ -108,8 +108,7 @@ impl<'a> Installation<'a> {
             return self.test_cluster.release(&["upgrade"], CHART).await;
         }
         let tag = released::TAG;
-        let values =
-            format!("--set=image.tag={tag},agent.image.tag={tag},join.service.enabled=false");
+        let values = format!("--set=image.tag={tag},agent.image.tag={tag}");
         let chart = self.folder.join("charts/slotmesh").display().to_string();
         self.test_cluster
             .release(&["upgrade", "--install", &values], &chart)
@@ -169,16 +168,9 @@ impl<'a> Installation<'a> {
         let look_ups = LookUps::start_on(10, test_cluster, cluster, self.nodes.names());
         let begun = Instant::now();
 
-        if direction == Direction::Back {
-            self.pause(true).await?;
-            self.stop_operators_if_tokens_are_pruned().await?;
-        }
         self.replace_operators(direction).await?;
         // Not earlier: the API server forgets the history of a kind when its definition changes.
         let mut history = History::begin(test_cluster, cluster).await?;
-        if direction == Direction::Back {
-            self.pause(false).await?;
-        }
         self.template_is(direction).await?;
         for Agent { name, .. } in &old {
             self.kubectl(&format!("wait --for=delete --timeout=170s pod/{name}"))
@@ -203,13 +195,7 @@ impl<'a> Installation<'a> {
              slots changed their node"
         );
         println!("  {tally}");
-        if wire_before > 1 {
-            tally.ensure_served()?;
-        } else {
-            // Those agents exit as soon as they are deleted, and look-ups that are on their way to
-            // them fail.
-            ensure!(tally.errors < tally.answers / 100, "{tally}");
-        }
+        tally.ensure_served()?;
         ensure!(moved == 0, "{moved} slots changed their node");
         ensure!(
             after.cells == before.cells,
@@ -227,26 +213,6 @@ impl<'a> Installation<'a> {
         ensure!(now == failures, "agents were found failed: {now:?}");
         expect::ensure_never_frozen(test_cluster, cluster).await?;
         Ok(agents)
-    }
-
-    /// Definitions without tokens make the API server prune them. An operator of this tree that
-    /// begins to lead then reads another map than the agents have, and freezes.
-    async fn stop_operators_if_tokens_are_pruned(&self) -> Result<()> {
-        let definition = self.folder.join("crds/slotmesh.dev_gossipcells.yaml");
-        if std::fs::read_to_string(definition)?.contains("tokens") {
-            return Ok(());
-        }
-        let delete = "delete deployment slotmesh-operator --cascade=foreground --timeout=120s -n";
-        let delete = Vec::from_iter(delete.split(' ').chain([OPERATOR_NAMESPACE]));
-        self.test_cluster.plane.kubectl(&delete).await.map(drop)
-    }
-
-    async fn pause(&self, paused: bool) -> Result<()> {
-        let patch = format!(
-            r#"patch gossip {} --type=merge -p {{"spec":{{"paused":{paused}}}}}"#,
-            self.cluster
-        );
-        self.kubectl(&patch).await.map(drop)
     }
 
     async fn failures(&self) -> Result<Vec<(String, String)>> {

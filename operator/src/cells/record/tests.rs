@@ -11,7 +11,7 @@ use slotmesh_map::slot::SlotSet;
 
 use crate::interface::{ClusterId, RecordFailure, RecordVersion};
 
-use super::{from_object, is_shortened, reseal, to_object};
+use super::{from_object, reseal, to_object};
 
 fn cluster() -> ClusterId {
     ClusterId {
@@ -254,7 +254,6 @@ fn transfers_are_sealed_and_the_record_stays_valid_without_them() {
     let mut pruned = sent.clone();
     pruned.spec.transfers = None;
     assert_eq!(read(&pruned).unwrap(), without);
-    assert!(is_shortened(&sent, &pruned) && !is_shortened(&sent, &sent));
 
     let mut edited = sent.clone();
     edited.spec.transfers.as_mut().unwrap().outgoing[0].slots = "5-8".into();
@@ -289,7 +288,6 @@ fn moves_are_sealed_and_a_record_that_lost_them_has_the_same_map() {
     let mut pruned = sent.clone();
     pruned.spec.moves = None;
     assert_eq!(read(&pruned).unwrap().sha256(), map.sha256());
-    assert!(!is_shortened(&sent, &pruned));
 
     let mut edited = sent;
     let first = &mut edited.spec.moves.as_mut().unwrap().recent[0];
@@ -367,7 +365,6 @@ fn a_record_without_its_replicas_and_disks_is_valid_but_of_another_map() {
     let sent = object(&map);
     let mut pruned = sent.clone();
     (pruned.spec.replicas, pruned.spec.disks) = (None, None);
-    assert!(is_shortened(&sent, &pruned));
     let read = from_object(&cluster(), &pruned, &key()).unwrap().map;
     assert_eq!(read.members, map.members);
     assert_ne!(read.sha256(), map.sha256());
@@ -394,7 +391,6 @@ fn folders_are_sealed_and_a_record_that_lost_them_has_the_same_map() {
     let mut pruned = sent.clone();
     pruned.spec.folders = None;
     assert_eq!(read(&pruned).unwrap().sha256(), map.sha256());
-    assert!(is_shortened(&sent, &pruned));
 
     type Edit = fn(&mut slotmesh_api::CellFolders);
     let edits: [Edit; 3] = [

@@ -7,62 +7,55 @@ use super::*;
 fn specs(parent: &Parent<'_>, mut router: Value) -> Result<[Value; 3], PodOverridesError> {
     router["key"] = json!({"path": true});
     let router = serde_json::from_value(router).unwrap();
-    let children = children(parent, &router, None, Some(Release::Current))?;
+    let children = children(parent, &router, None)?;
     let children = <[Child; 3]>::try_from(children).unwrap();
     Ok(children.map(|mut child| child.object["spec"].take()))
 }
 
-/// The objects for a spec that has every setting that 0.2.0 lacks.
-fn with_newer_settings(release: Option<Release>) -> Vec<Child> {
+#[test]
+fn a_router_gets_the_settings_of_the_spec_whatever_its_image() {
+    let image = json!({"spec": {"containers": [{"name": "router", "image": "own:1"}]}});
     let router = json!({
         "key": {"cookie": "sid"}, "missingKey": "Assign", "drainSeconds": 9,
-        "accessLog": true, "connectionReuse": "Always",
-        "service": {"annotations": {"cloud.google.com/neg": "{}"}},
+        "accessLog": true, "connectionReuse": "Always", "cookie": {"setKey": true},
+        "service": {"annotations": {"cloud.google.com/neg": "{}"}}, "podOverrides": image,
     });
     let router = serde_json::from_value(router).unwrap();
     let in_use = serde_json::from_value(json!({})).unwrap();
-    children(
-        &parent(&AgentSpec::default()),
-        &router,
-        Some(&in_use),
-        release,
-    )
-    .unwrap()
-}
-
-#[test]
-fn a_router_gets_only_settings_that_its_release_can_run_with() {
-    for (release, missing_key, probed_port) in [
-        (Release::Current, "Assign", "http"),
-        (Release::WithoutNewestSettings, "Assign", "http"),
-        (Release::Older, "AnyOwner", "metrics"),
-        (Release::Unknown, "AnyOwner", "metrics"),
-    ] {
-        let deployment = &with_newer_settings(Some(release))[1].object;
-        let container = &deployment["spec"]["template"]["spec"]["containers"][0];
-        assert_eq!(container["readinessProbe"]["httpGet"]["port"], probed_port);
-        for (name, value) in [
-            ("MISSING_KEY", missing_key),
-            ("DRAIN_SECONDS", "9"),
-            ("IDLE_SECONDS", "60"),
-            ("ACCESS_LOG", "true"),
-            ("CONNECTION_REUSE", "Always"),
-        ] {
-            let variable = json!({"name": format!("SLOTMESH_ROUTER_{name}"), "value": value});
-            assert!(
-                container["env"].as_array().unwrap().contains(&variable),
-                "{variable}"
-            );
-        }
-    }
-}
-
-#[test]
-fn before_the_first_map_there_is_a_service_but_no_deployment() {
-    let children = with_newer_settings(None);
-    assert!(!children.iter().any(Child::is_deployment));
+    let children = children(&parent(&AgentSpec::default()), &router, Some(&in_use)).unwrap();
     let annotations = &children[0].object["metadata"]["annotations"];
     assert_eq!(annotations, &json!({"cloud.google.com/neg": "{}"}));
+    let container = &children[1].object["spec"]["template"]["spec"]["containers"][0];
+    assert_eq!(container["readinessProbe"]["httpGet"]["port"], "http");
+    let variables = container["env"].as_array().unwrap();
+    for (name, value) in [
+        ("MISSING_KEY", "Assign"),
+        ("DRAIN_SECONDS", "9"),
+        ("IDLE_SECONDS", "60"),
+        ("ACCESS_LOG", "true"),
+        ("CONNECTION_REUSE", "Always"),
+    ] {
+        let variable = json!({"name": format!("SLOTMESH_ROUTER_{name}"), "value": value});
+        assert!(variables.contains(&variable), "{variable}");
+    }
+    let is_passed = |(_, name): &(_, &str)| variables.iter().any(|set| set["name"] == *name);
+    assert_eq!(newer_settings(&router).filter(is_passed).count(), 2);
+}
+
+#[test]
+fn a_router_gets_no_setting_that_the_spec_leaves_out() {
+    let [_, routers, _] = specs(&parent(&AgentSpec::default()), json!({})).unwrap();
+    let variables = routers["template"]["spec"]["containers"][0]["env"].as_array();
+    let names = variables
+        .unwrap()
+        .iter()
+        .map(|variable| variable["name"].as_str().unwrap());
+    // Another variable would replace the routers of a pinned image in an upgrade.
+    assert_eq!(
+        names.collect::<Vec<_>>().join(" "),
+        "SLOTMESH_URL SLOTMESH_POD_IP SLOTMESH_NODE_NAME SLOTMESH_ROUTER_KEY \
+         SLOTMESH_ROUTER_MISSING_KEY SLOTMESH_ROUTER_OWNER_PROTOCOL"
+    );
 }
 
 #[test]
@@ -97,8 +90,7 @@ fn the_grace_period_follows_the_time_for_streams_and_one_in_the_overrides_caps_t
         let router = serde_json::from_value(router).unwrap();
         let in_use = keeps_slots.then(|| serde_json::from_value(json!({})).unwrap());
         let agent = AgentSpec::default();
-        let release = Some(Release::Current);
-        let children = children(&parent(&agent), &router, in_use.as_ref(), release).unwrap();
+        let children = children(&parent(&agent), &router, in_use.as_ref()).unwrap();
         let pod = &children[1].object["spec"]["template"]["spec"];
         let mut variables = pod["containers"][0]["env"].as_array().unwrap().iter();
         let variable =

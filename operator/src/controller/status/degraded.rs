@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use slotmesh_api::conditions::{reasons, types};
 use slotmesh_api::{GossipCluster, names};
 use slotmesh_planner::load::Obstacle;
-use slotmesh_planner::{Isolation, NoSplit, RECORD_BYTES_MAX, some};
+use slotmesh_planner::{NoSplit, RECORD_BYTES_MAX, some};
 
 use crate::controller::status::absent::Absent;
 use crate::interface::{CellPhase, CellStatus, Degraded};
@@ -47,7 +47,6 @@ pub(super) fn degraded(
             .as_ref()
             .and_then(|routers| routers.outdated(cluster)),
         cell_oversized(cluster, cell),
-        cells_isolated(cluster, cell),
         overloaded(cell),
         hot_slot(cell),
         load_unreported(cell),
@@ -321,24 +320,4 @@ fn cell_oversized(cluster: &GossipCluster, cell: &CellStatus) -> Option<Problem>
         RECORD_BYTES_MAX >> 10,
     );
     Some((reasons::CELL_OVERSIZED, message))
-}
-
-pub(super) fn cells_isolated(cluster: &GossipCluster, cell: &CellStatus) -> Option<Problem> {
-    let (namespace, name) = place(cluster);
-    let until = match cell.planner.isolation? {
-        Isolation::OutdatedAgents => format!(
-            "all agents speak wire version 3; see kubectl -n {namespace} rollout status daemonset \
-             {}",
-            names::agent(name)
-        ),
-        Isolation::OutdatedDefinition => {
-            "the GossipCell CRD is upgraded. Apply the CRDs of this release, and restart the \
-             operator"
-                .to_owned()
-        }
-    };
-    Some((
-        reasons::CELLS_ISOLATED,
-        format!("no slot moves between cells until {until}"),
-    ))
 }

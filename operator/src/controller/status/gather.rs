@@ -60,6 +60,7 @@ impl Rollout {
         Self {
             not_applied,
             paused_before,
+            holds_workloads: applied.holds_workloads,
             on_delete: cluster.agent_update().type_ == UpdateType::OnDelete,
             agents: agents(daemon_set.as_deref(), children.generation(DAEMON_SET.2)),
             routers_generation: children.generation(DEPLOYMENT.2),
@@ -113,7 +114,7 @@ pub(in crate::controller) async fn gather(
         cluster,
         deployment.as_ref(),
         rollout.routers_generation,
-        report.router_release,
+        &report.routers,
         now,
     );
     let are_starting = routers.as_ref().is_some_and(Routers::are_starting);
@@ -126,7 +127,7 @@ pub(in crate::controller) async fn gather(
         rollout,
         missing: &missing(context, cluster, id, cell, rollout, memory),
         routers,
-        unreachable_owners: report.unreachable_owners.as_ref(),
+        unreachable_owners: report.routers.unreachable_owners.as_ref(),
         failover: report.failover_problem.clone(),
         by_record: by_record.as_ref(),
         unclear_capacities: &report.unclear_capacities,

@@ -10,9 +10,7 @@ use slotmesh_planner::{DeadOwners, Readiness};
 
 use crate::interface::{CellPhase, CellStatus, Degraded};
 
-use super::{
-    ConditionState, Known, causes, condition_of, degraded, frozen_reason, holds, leases, owners,
-};
+use super::{ConditionState, Known, causes, condition_of, frozen_reason, holds, leases, owners};
 
 /// Names that a message lists.
 const NAMES_MAX: usize = 5;
@@ -33,10 +31,6 @@ pub(super) fn ready(
     let Some(routers) = known.routers.as_ref().filter(|_| slots.status) else {
         return slots;
     };
-    // Without a cell the message is the previous one, which has the remark already.
-    if known.cell_at_work().is_some() {
-        slots.message.extend(routers.remark());
-    }
     routers.not_ready(cluster, known.stalled).unwrap_or(slots)
 }
 
@@ -202,8 +196,6 @@ fn why_not(cluster: &GossipCluster, known: &Known<'_>, cell: &CellStatus) -> Str
         format!("the next map cannot be recorded: {why}")
     } else if matches!(cell.degraded, Some(Degraded::NoFailover { .. })) {
         "too few members are left to confirm the failure, see the Degraded condition".to_owned()
-    } else if let Some((_, why)) = degraded::cells_isolated(cluster, cell) {
-        why
     } else if let Some(why) = owners_missing(cluster, known, cell) {
         why
     } else {

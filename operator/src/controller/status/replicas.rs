@@ -2,9 +2,9 @@
 //! missing or would fail together.
 
 use slotmesh_api::conditions::reasons;
-use slotmesh_api::{Automation, GossipCluster, ReplicationStatus, names};
+use slotmesh_api::{Automation, GossipCluster, ReplicationStatus};
 use slotmesh_map::slot::SLOT_COUNT;
-use slotmesh_planner::{FailureDomain, Replication, ReplicationBlocked, ShardReport, some};
+use slotmesh_planner::{FailureDomain, Replication, ShardReport, some};
 
 use crate::interface::CellStatus;
 
@@ -28,11 +28,11 @@ pub(super) fn replication(cell: &CellStatus) -> Option<ReplicationStatus> {
 
 /// The cluster has several cells, and its spec keeps them from being merged.
 pub(super) fn stalled(cluster: &GossipCluster, cell: &CellStatus) -> Option<Problem> {
-    let blocked = cell.planner.replication.as_ref()?.blocked;
+    let replication = cell.planner.replication.as_ref()?;
     let (cells, members) = (cluster.cells(), cell.members.len());
     let may_merge = cells.mode == Automation::Automatic
         && usize::try_from(cells.max_members).is_ok_and(|max| members <= max);
-    if blocked != Some(ReplicationBlocked::SeveralCells) || may_merge {
+    if !replication.has_several_cells || may_merge {
         return None;
     }
     let (namespace, name) = place(cluster);
@@ -50,46 +50,17 @@ pub(super) fn degraded(cluster: &GossipCluster, cell: &CellStatus) -> Vec<Proble
     let Some(replication) = &cell.planner.replication else {
         return Vec::new();
     };
-    if let Some(blocked) = replication.blocked {
-        return vec![not_in_effect(cluster, blocked)];
+    if replication.has_several_cells {
+        let message =
+            "every pod owns slots, and none is a replica, until the cells are merged into one";
+        return vec![(reasons::REPLICA_MISSING, message.to_owned())];
     }
     let problems = [
-        refused_agents(cluster, replication),
         missing(cluster, cell, replication),
         sharing(cluster, replication, FailureDomain::Node),
         sharing(cluster, replication, FailureDomain::Zone),
     ];
     problems.into_iter().flatten().collect()
-}
-
-fn not_in_effect(cluster: &GossipCluster, blocked: ReplicationBlocked) -> Problem {
-    let (namespace, name) = place(cluster);
-    let until = match blocked {
-        ReplicationBlocked::OutdatedAgents => format!(
-            "all agents speak wire version 4; see kubectl -n {namespace} rollout status daemonset \
-             {}",
-            names::agent(name)
-        ),
-        ReplicationBlocked::OutdatedDefinition => {
-            "the GossipCell CRD is upgraded. Apply the CRDs of this release, and restart the \
-             operator"
-                .to_owned()
-        }
-        ReplicationBlocked::SeveralCells => "the cells are merged into one".to_owned(),
-    };
-    let message = format!("every pod owns slots, and none is a replica, until {until}");
-    (reasons::REPLICA_MISSING, message)
-}
-
-fn refused_agents(cluster: &GossipCluster, replication: &Replication) -> Option<Problem> {
-    replication.refused_agents.first()?;
-    let (namespace, name) = place(cluster);
-    let message = format!(
-        "{} cannot join, because their version does not support replicas. Upgrade agent.image, or \
-         remove owners.primaries; next: kubectl -n {namespace} edit gossip {name}",
-        some(&replication.refused_agents)
-    );
-    Some((reasons::AGENTS_OUTDATED, message))
 }
 
 fn missing(

@@ -5,7 +5,8 @@ use k8s_openapi::api::apps::v1::Deployment;
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::{GossipCluster, RouterStatus, names};
 
-use crate::children::router::{INITIAL_REPLICAS, Release, newer_settings};
+use crate::children::router::{INITIAL_REPLICAS, newer_settings};
+use crate::runtime::RouterFindings;
 
 use super::{ConditionState, Stalled, place};
 
@@ -16,7 +17,8 @@ const START: SignedDuration = SignedDuration::from_secs(30);
 #[derive(Clone, Debug)]
 pub struct Routers {
     pub(super) status: RouterStatus,
-    release: Option<Release>,
+    /// A router, and the fields of the spec that it ignores.
+    outdated: Option<(String, Vec<&'static str>)>,
     exists: bool,
     is_rolling: bool,
     /// Routers have been missing for longer than a start takes.
@@ -31,7 +33,7 @@ impl Routers {
         cluster: &GossipCluster,
         deployment: Option<&Deployment>,
         applied: Option<i64>,
-        release: Option<Release>,
+        findings: &RouterFindings,
         now: Timestamp,
     ) -> Option<Self> {
         let spec = cluster.spec.router.as_ref()?;
@@ -48,13 +50,20 @@ impl Routers {
         // With maxUnavailable 0 this is False as soon as one router is missing.
         let since = condition("Available", "False")
             .and_then(|available| available.last_transition_time.as_ref());
+        let outdated = findings.settings.iter().find_map(|(router, supported)| {
+            let ignored: Vec<&str> = newer_settings(spec)
+                .filter(|(_, variable)| !supported.contains(*variable))
+                .map(|(field, _)| field)
+                .collect();
+            (!ignored.is_empty()).then(|| (router.clone(), ignored))
+        });
         Some(Self {
             status: RouterStatus {
                 service: names::router(place(cluster).1),
                 desired_replicas: desired.or(spec.replicas).unwrap_or(INITIAL_REPLICAS),
                 available_replicas: status.available_replicas.unwrap_or(0),
             },
-            release,
+            outdated,
             exists: deployment.is_some(),
             is_rolling: applied > status.observed_generation
                 || status.updated_replicas.unwrap_or(0) < status.replicas.unwrap_or(0),
@@ -104,52 +113,16 @@ impl Routers {
         })
     }
 
-    /// What to add to the message of Ready. Only some load balancers need the path, so its absence
-    /// does not degrade a cluster.
-    pub(super) fn remark(&self) -> Option<String> {
-        self.release
-            .filter(|release| !release.is_after_0_2())
-            .map(|_| {
-                format!(
-                    "; the routers may run 0.2.0, which lacks {}",
-                    names::ROUTER_HEALTH_PATH
-                )
-            })
-    }
-
-    /// The spec asks for something that the routers' image may not have.
     pub(super) fn outdated(&self, cluster: &GossipCluster) -> Option<(&'static str, String)> {
+        let (router, ignored) = self.outdated.as_ref()?;
         let (namespace, name) = place(cluster);
-        let release = self.release?;
-        let cause = match release {
-            Release::Current => return None,
-            Release::WithoutNewestSettings => {
-                "Routers use the agents' image, and some agents run 0.3.0. Unless a rollout is in \
-                 progress, upgrade agent.image in the spec or the chart"
-            }
-            Release::Older => {
-                "Routers use the agents' image, and some agents run 0.2.0 or older. Unless a \
-                 rollout is in progress, upgrade agent.image in the spec or the chart"
-            }
-            Release::Unknown => {
-                "The routers' version is unknown, because podOverrides give routers and agents \
-                 different images. Use the same image for both"
-            }
-        };
-        let settings = newer_settings(cluster, release);
-        let version = if release.is_after_0_2() {
-            "0.3.0"
-        } else {
-            "0.2.0"
-        };
-        (!settings.is_empty()).then(|| {
-            let message = format!(
-                "these settings need routers newer than {version}: {}. {cause}; next: kubectl -n \
-                 {namespace} edit gossip {name}",
-                settings.join(", ")
-            );
-            (reasons::ROUTERS_OUTDATED, message)
-        })
+        let message = format!(
+            "router {router} runs an earlier release, which ignores {}. Unless a rollout is in \
+             progress, upgrade agent.image, or the image in router.podOverrides; next: kubectl -n \
+             {namespace} edit gossip {name}",
+            ignored.join(" and ")
+        );
+        Some((reasons::ROUTERS_OUTDATED, message))
     }
 
     pub(super) fn reconciling(&self, cluster: &GossipCluster) -> Option<(&'static str, String)> {
@@ -201,7 +174,7 @@ mod tests {
             &cluster(),
             Some(&deployment),
             Some(1),
-            Some(Release::Older),
+            &RouterFindings::default(),
             now,
         )
         .unwrap()
@@ -224,26 +197,36 @@ mod tests {
 
     #[test]
     fn older_routers_degrade_only_a_cluster_that_asks_for_more() {
-        let mut routers = routers(&json!({}), 0);
-        assert_eq!(routers.outdated(&cluster()), None);
-        let spec = json!({
-            "router": {"key": {"cookie": "sid"}, "missingKey": "Assign", "drainSeconds": 9},
-            "balancing": {"keepSlotsInUse": {}},
+        let outdated = |cluster: &GossipCluster, supported: &[&str]| {
+            let supported = supported.iter().map(|name| (*name).to_owned()).collect();
+            let findings = RouterFindings {
+                settings: vec![("docs-router-a".to_owned(), supported)],
+                ..RouterFindings::default()
+            };
+            let routers = Routers::of(cluster, None, None, &findings, Timestamp::UNIX_EPOCH);
+            Some(routers.unwrap().outdated(cluster)?.1)
+        };
+        assert_eq!(outdated(&cluster(), &[]), None);
+        let router = json!({
+            "key": {"cookie": "sid"}, "connectionReuse": "PerClient", "cookie": {"setKey": true},
         });
-        let mut asking = GossipCluster::new("docs", serde_json::from_value(spec).unwrap());
-        let (_, message) = routers.outdated(&asking).unwrap();
-        let all = "router.missingKey: Assign, router.drainSeconds, balancing.keepSlotsInUse. ";
-        assert!(message.contains(all), "{message}");
-        routers.release = Some(Release::WithoutNewestSettings);
-        assert_eq!(routers.outdated(&asking), None);
-
-        let router = asking.spec.router.as_mut().unwrap();
-        (router.cookie, router.access_log) = (Some(Default::default()), Some(true));
-        let (_, message) = routers.outdated(&asking).unwrap();
-        let newest = "than 0.3.0: router.cookie, router.accessLog. ";
-        assert!(message.contains(newest), "{message}");
-        routers.release = Some(Release::Current);
-        assert_eq!(routers.outdated(&asking), None);
+        let spec = serde_json::from_value(json!({"router": router})).unwrap();
+        let asking = GossipCluster::new("docs", spec);
+        let message = outdated(&asking, &[]).unwrap();
+        assert!(
+            message.contains("router.connectionReuse and router.cookie.setKey."),
+            "{message}"
+        );
+        let newer = [
+            "SLOTMESH_ROUTER_CONNECTION_REUSE",
+            "SLOTMESH_ROUTER_COOKIE_SET_KEY",
+        ];
+        assert!(
+            outdated(&asking, &newer[..1])
+                .unwrap()
+                .contains("ignores router.cookie.setKey.")
+        );
+        assert_eq!(outdated(&asking, &newer), None);
     }
 
     #[test]

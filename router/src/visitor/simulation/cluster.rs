@@ -11,7 +11,7 @@ use rand::seq::IteratorRandom;
 use rand_pcg::Pcg64Mcg;
 use serde_json::{Value, json};
 use slotmesh_map::identity::{Keypair, Uid};
-use slotmesh_map::map::{Map, OwnerProbe, WIRE_VERSION};
+use slotmesh_map::map::{Map, OwnerProbe};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::owners::ProbeState;
 use slotmesh_mesh::owners::provisional::{Findings, ProvisionalOwners, ShownMap};
@@ -73,7 +73,6 @@ fn agent(node: u8) -> Candidate {
         address: address(7400),
         client_address: address(7402),
         capacity: 100,
-        wire_version: WIRE_VERSION,
         last_map: None,
     }
 }

@@ -74,6 +74,8 @@ fn contradictions_are_refused() {
             map.delegation[0] = part("a", "8192-9998");
         }),
         ("gives away all slots", |map| {
+            // Later versions can merge a cell into one other.
+            map.protocol.wire_version = 2;
             map.delegation = vec![part("a", "8192-16383")];
         }),
         ("not sorted by unique names", |map| {

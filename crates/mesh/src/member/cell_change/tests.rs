@@ -101,9 +101,8 @@ fn a_member_moves_to_the_part_that_lists_it() {
 #[test]
 fn the_map_of_the_part_may_arrive_before_the_split() {
     let mut mesh = member();
-    assert_eq!(hand(&mut mesh, &signed(part("a", 0..4))), []);
-    assert_eq!(mesh.signed_map().map().cell, "sessions-bcdfg");
-    assert!(hand(&mut mesh, &delegated()).contains(&cell_changed()));
+    assert!(hand(&mut mesh, &signed(part("a", 0..4))).contains(&cell_changed()));
+    hand(&mut mesh, &delegated());
     assert_eq!(mesh.signed_map().map().cell, "a");
 }
 
@@ -144,7 +143,6 @@ fn a_member_that_missed_the_split_gets_it_from_one_that_has_moved() {
     let (mut over, mut behind) = (member(), member_number(3));
     hand(&mut over, &delegated());
     hand(&mut over, &part_a);
-    assert_eq!(hand(&mut behind, &part_a), [], "kept: it lists us");
 
     let link = ConnectionId(2);
     connect(&mut over, link, agent(3));

@@ -1,5 +1,5 @@
 use slotmesh_map::fixture;
-use slotmesh_map::map::{Map, Mode, OwnerSettings, Ownership, Tokens, WIRE_VERSION_WITH_OWNERSHIP};
+use slotmesh_map::map::{Map, Mode, OwnerSettings, Ownership, Tokens, WIRE_VERSION};
 use slotmesh_map::signed::SignedMap;
 
 use super::*;
@@ -12,7 +12,7 @@ const MEMBERS: u16 = 4;
 fn exclusive() -> Map {
     let mut map = fixture::map(MEMBERS);
     map.protocol.mode = Mode::Exclusive;
-    map.protocol.wire_version = WIRE_VERSION_WITH_OWNERSHIP;
+    map.protocol.wire_version = WIRE_VERSION;
     let mut voters: Vec<MemberId> = map.members[..3]
         .iter()
         .map(slotmesh_map::map::Member::id)

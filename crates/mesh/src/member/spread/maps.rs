@@ -133,7 +133,6 @@ impl MemberMachine {
             self.report_applied(now, from, Duration::from_micros(age_us) + transit);
         }
         self.settle(now);
-        self.change_cell_if_early(now);
     }
 
     /// Makes a map the current one, and updates everything that depends on the map alone.

@@ -12,7 +12,7 @@
 //! | 3 | a new agent would show other tokens, or another reports the same owners | reports its own tokens |
 //!
 //! Row 2 uses up no token, so the order in which agents hear each other does not matter. Agents
-//! that have seen the same changes never get there, and show what agents of 0.5.0 show.
+//! that have seen the same changes never get there.
 //!
 //! Slots in transfer are left out. A higher token could outrank that of their next owner.
 

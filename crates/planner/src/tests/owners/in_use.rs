@@ -434,21 +434,6 @@ fn a_rollout_does_not_keep_new_pods_from_idle_slots() {
 }
 
 #[test]
-fn use_does_not_count_beside_agents_of_the_last_release() {
-    let mut cell = Cell::in_use(3, 300);
-    let old = Candidate {
-        wire_version: 3,
-        ..candidate(9, 9)
-    };
-    cell.planner.join(at(cell.now), old);
-    cell.run();
-    assert_eq!(cell.planner.next_use_poll(), None);
-    cell.pod(101).ending = true;
-    cell.run();
-    assert_eq!(cell.slot_counts()[0], 0);
-}
-
-#[test]
 fn ranges_join_again_when_their_users_have_gone() {
     let mut cell = Cell::in_use(3, 8000);
     cell.scale_out(104..=105);

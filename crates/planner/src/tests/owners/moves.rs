@@ -109,18 +109,3 @@ fn old_moves_cause_no_map_and_go_with_the_next() {
         assert_eq!((cell.run().len(), cell.moves().len()), (1, moves));
     }
 }
-
-#[test]
-fn a_member_of_wire_version_2_gets_a_map_without_moves() {
-    let mut cell = Cell::settled();
-    cell.pod(101).ending = true;
-    cell.run();
-    cell.planner.join(
-        at(cell.now),
-        Candidate {
-            wire_version: 2,
-            ..candidate(2, 22)
-        },
-    );
-    assert!(cell.run()[0].map.moves.is_empty());
-}

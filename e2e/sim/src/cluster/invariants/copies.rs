@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use slotmesh_map::identity::Uid;
-use slotmesh_map::map::{Map, MoveReason, Owner, WIRE_VERSION_WITH_REPLICAS};
+use slotmesh_map::map::{Map, MoveReason, Owner};
 use slotmesh_map::slot::SlotSet;
 use slotmesh_planner::{KeyOutcome, Write};
 
@@ -57,9 +57,6 @@ impl Cluster {
                 KeyOutcome::Expired | KeyOutcome::ExpiredToReplica(_) => counts.expiries += 1,
                 KeyOutcome::Moved | KeyOutcome::Held | KeyOutcome::Lost => {}
             }
-        }
-        if map.protocol.wire_version < WIRE_VERSION_WITH_REPLICAS {
-            return Ok(());
         }
         for (_, owner) in before.owners().filter(|(_, owner)| !owner.slots.is_empty()) {
             self.check_departure(before, map, owner)?;

@@ -2,7 +2,7 @@
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::limits::MOVES_MAX;
-use slotmesh_map::map::{Map, MoveReason, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_map::map::{Map, MoveReason};
 use slotmesh_map::slot::SlotSet;
 
 use super::{Rule, Violation};
@@ -23,13 +23,9 @@ pub(super) fn check(
         .all(|member| member.incarnation == map.epoch);
     let is_full = map.moves.len() >= MOVES_MAX;
     let unexplained = moved.difference(&map.moves.iter().map(|recent| &recent.slots).collect());
-    rule.demands(
-        unexplained.is_empty()
-            || is_first
-            || is_full
-            || map.protocol.wire_version < WIRE_VERSION_WITH_TRANSFERS,
-        || format!("{cell} does not say why {unexplained} moved"),
-    )?;
+    rule.demands(unexplained.is_empty() || is_first || is_full, || {
+        format!("{cell} does not say why {unexplained} moved")
+    })?;
     if moved.is_empty() && before.is_some_and(|before| before.moves == map.moves) {
         return Ok(());
     }

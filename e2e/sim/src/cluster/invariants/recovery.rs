@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use slotmesh_map::map::WIRE_VERSION;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::Readiness;
 
@@ -17,12 +16,9 @@ const PROMISED: Duration = Duration::from_secs(5);
 const LEARNING: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// Suspends the rule while the operator is hindered, a record is lost, or an agent is outdated.
+    /// Suspends the rule while the operator is hindered, or a record is lost.
     pub(in crate::cluster) fn note_hindrances(&mut self) {
-        let is_outdated = self.kubernetes.pods.values().any(|pod| {
-            pod.is_agent && pod.wire_version < WIRE_VERSION && pod.running_since.is_some()
-        });
-        if !self.operators.are_unhindered() || !self.records.lost.is_empty() || is_outdated {
+        if !self.operators.are_unhindered() || !self.records.lost.is_empty() {
             self.ledger.hindered_at = self.now;
         }
     }

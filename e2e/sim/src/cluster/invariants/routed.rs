@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use slotmesh_map::identity::{Epoch, Uid};
-use slotmesh_map::map::{Map, Owner, WIRE_VERSION_WITH_TRANSFERS};
+use slotmesh_map::map::{Map, Owner};
 use slotmesh_map::parking::PARKING_TIME;
 use slotmesh_map::slot::{Slot, SlotSet};
 use slotmesh_mesh::time::Instant;
@@ -193,9 +193,7 @@ impl Cluster {
         // While slots are on their way between cells, or a record is missing, each cell plans for
         // itself.
         let is_settled = |map: &&Map| map.transfers.is_empty() && map.delegation.is_empty();
-        let has_transfers = |map: &&Map| map.protocol.wire_version >= WIRE_VERSION_WITH_TRANSFERS;
-        let shares_slots = known.iter().all(is_settled) && known.iter().all(has_transfers);
-        if !shares_slots || planner.has_record_faults() {
+        if !known.iter().all(is_settled) || planner.has_record_faults() {
             return Ok(());
         }
         let owned_before = |uid: Uid| -> SlotSet {

@@ -221,7 +221,6 @@ impl Kubernetes {
             name: of_store.unwrap_or_else(|| format!("{kind}-{}-n{node}", self.pods_made)),
             node,
             is_agent,
-            wire_version: self.wire_version,
             defect: None,
             running_since: None,
             crashed_run_began: None,

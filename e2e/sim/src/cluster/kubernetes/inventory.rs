@@ -88,7 +88,6 @@ impl Kubernetes {
             address: pod.address(MESH_PORT),
             client_address: pod.address(PORT_HTTP),
             capacity: facts.capacity,
-            wire_version: pod.wire_version,
             last_map: None,
         })
     }

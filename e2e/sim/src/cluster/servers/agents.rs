@@ -34,7 +34,7 @@ const REPLACED_PAUSE: Duration = Duration::from_secs(20);
 pub(super) struct Agents(BTreeMap<(Uid, Uid), Task>);
 
 impl Agents {
-    /// Whether the maps of all are of wire version 5.
+    /// Whether the maps of all have folders.
     pub(super) fn have_folders(&self) -> bool {
         self.0.values().all(|task| task.desired.folders.is_some())
     }

@@ -1,6 +1,6 @@
 //! The rules can fail: each story breaks a rule in a flawed product, and none in the real one.
 
-use slotmesh_map::map::{Move, MoveReason, WIRE_VERSION_WITH_OWNERSHIP};
+use slotmesh_map::map::{Move, MoveReason};
 
 use super::*;
 use crate::cluster::operators::Handover;
@@ -9,25 +9,18 @@ fn broken(outcome: Result<(), Violation>) -> Option<Rule> {
     outcome.err().map(|violation| violation.rule)
 }
 
-/// With agents that know no transfers the story breaks the rule, and their upgrade heals the
-/// cluster.
+/// The story breaks the rule only if the operator moves no slots.
 fn needs_transfers(rule: Rule, story: fn(&mut Cluster)) {
     let mut cluster = settled(two_cells(1));
     story(&mut cluster);
     cluster.settle().unwrap();
 
-    let wire_version = WIRE_VERSION_WITH_OWNERSHIP;
-    let mut cluster = settled(Setup {
-        wire_version,
-        nodes: 8,
-        ..two_cells(1)
-    });
-    cluster.inflict(Incident::AddNodes(1));
-    cluster.settle().unwrap();
+    let mut cluster = settled(two_cells(1));
+    cluster.setup.flaw = Some(Flaw::Pauses);
+    let (now, policy) = (cluster.now, cluster.setup.policy());
+    cluster.operators.set_policy(now, policy);
     story(&mut cluster);
     assert_eq!(broken(cluster.settle()), Some(rule));
-    cluster.inflict(Incident::RollAgents);
-    cluster.settle().unwrap();
 }
 
 #[test]
@@ -39,7 +32,7 @@ fn without_transfers_a_scale_up_leaves_shares_uneven() {
 
 #[test]
 fn without_transfers_the_slots_of_a_drained_cell_have_no_owner() {
-    needs_transfers(Rule::AllServed, |cluster| {
+    needs_transfers(Rule::PodsNeedNoAgent, |cluster| {
         let nodes = cluster.first_cell();
         cluster.inflict(Incident::DeletePods(cluster.pods_on(&nodes, false)));
         cluster.inflict(Incident::Cordon(nodes, true));
@@ -48,7 +41,7 @@ fn without_transfers_the_slots_of_a_drained_cell_have_no_owner() {
 
 #[test]
 fn without_transfers_the_slots_of_a_cell_go_with_its_nodes() {
-    needs_transfers(Rule::AllServed, |cluster| {
+    needs_transfers(Rule::PodsNeedNoAgent, |cluster| {
         cluster.inflict(Incident::RemoveNodes(cluster.first_cell()))
     });
 }

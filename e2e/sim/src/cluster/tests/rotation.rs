@@ -72,17 +72,3 @@ fn a_dead_member_is_not_waited_for_and_joins_with_the_new_keys() {
     let members = cluster.records.maps.values().flat_map(|map| map.active());
     assert_eq!(members.count(), 9);
 }
-
-#[test]
-fn it_waits_for_agents_of_an_earlier_release() {
-    let mut cluster = settled(Setup {
-        wire_version: 4,
-        ..two_cells(1)
-    });
-    cluster.inflict(Incident::RotateKeys);
-    cluster.run_for(MINUTE).unwrap();
-    assert_eq!(cluster.rotation.stored.step, None);
-    cluster.inflict(Incident::RollAgents);
-    cluster.settle().unwrap();
-    assert_eq!(cluster.trace.counts.rotations, 1);
-}

@@ -16,12 +16,8 @@ use super::{KEYS, NODES, Store, ask};
 use crate::DEADLINE;
 use crate::valkey::protected;
 
-const SAMPLE_OF_0_5: &str = include_str!("../../../../released/valkey-replicas-0739a855.yaml");
+const SAMPLE_OF_0_7: &str = include_str!("../../../../released/valkey-replicas-56fe69c9.yaml");
 const SAMPLE: &str = include_str!("../../../../../deploy/samples/valkey-replicas.yaml");
-const CHART_OF_0_6: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/released/slotmesh-valkey-50aca28c.tgz"
-);
 const CHART_OF_0_7: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/released/slotmesh-valkey-56fe69c9.tgz"
@@ -69,8 +65,8 @@ impl Store<'_> {
     }
 }
 
-/// A store of 0.5.0 takes today's manifests, then the sample with its password, then the chart, then
-/// another password.
+/// A store of 0.7.0 takes today's manifests, then the sample with its password, then the chart,
+/// then another password.
 pub async fn from_the_sample(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("to-chart", NODES).await?;
     let store = Store(test_cluster);
@@ -80,12 +76,12 @@ pub async fn from_the_sample(test_cluster: &mut TestCluster) -> Result<()> {
             .replace("primaries: 3", "primaries: 2");
         anyhow::Ok(std::fs::write(store.manifest()?, sample)?)
     };
-    write_smaller(SAMPLE_OF_0_5)?;
+    write_smaller(SAMPLE_OF_0_7)?;
     store.forget_events().await?;
     store.apply().await?;
     store.fill(4, 2).await?;
     write_smaller(&std::fs::read_to_string(MANIFEST)?)?;
-    let what = "the manifests were applied over those of 0.5.0";
+    let what = "the manifests were applied over those of 0.7.0";
     store.under_writes(what, store.roll_out()).await?;
 
     store
@@ -123,7 +119,7 @@ pub async fn from_the_sample(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// A store of 0.6.0 keeps its names, volumes and keys.
+/// A store of 0.7.0 keeps its names, volumes and keys.
 pub async fn upgrade(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("upgraded", NODES).await?;
     let (parent, plane) = (test_cluster.folder("parent")?, &test_cluster.plane);
@@ -133,10 +129,10 @@ pub async fn upgrade(test_cluster: &mut TestCluster) -> Result<()> {
         "{apiVersion: v2, name: shop, version: 1.0.0}",
     )?;
     let dependency = parent.join("charts/slotmesh-valkey.tgz");
-    std::fs::copy(CHART_OF_0_6, &dependency)?;
+    std::fs::copy(CHART_OF_0_7, &dependency)?;
     let parent = parent.to_str().context("no path")?;
     for (old, new, prefix) in [
-        (CHART_OF_0_6, STORE_CHART, ""),
+        (CHART_OF_0_7, STORE_CHART, ""),
         (parent, parent, "slotmesh-valkey."),
     ] {
         let store = Store(test_cluster);

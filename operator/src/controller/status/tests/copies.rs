@@ -9,7 +9,7 @@ use slotmesh_map::slot::SlotSet;
 use slotmesh_mesh::server_reports::ServerProblem;
 use slotmesh_mesh::time::Instant;
 use slotmesh_planner::FailureDomain::{self, Node, Zone};
-use slotmesh_planner::{HeldSlots, ReplicaReport, Replication, ReplicationBlocked, ShardReport};
+use slotmesh_planner::{HeldSlots, ReplicaReport, Replication, ShardReport};
 
 use super::*;
 
@@ -97,7 +97,7 @@ fn several_cells_stall_a_cluster_only_if_its_spec_keeps_them_apart() {
     let mut cell = cell();
     cell.members = vec![cell.members[0].clone(); 9];
     cell.planner.replication = Some(Replication {
-        blocked: Some(ReplicationBlocked::SeveralCells),
+        has_several_cells: true,
         ..Replication::default()
     });
     for (cells, reason) in [

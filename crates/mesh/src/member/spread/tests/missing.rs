@@ -55,20 +55,6 @@ fn new_statements_go_to_a_few_members_and_every_operator() {
     }
 }
 
-/// Members of earlier versions send offers.
-#[test]
-fn a_member_asks_for_offered_statements_that_it_lacks() {
-    let mut mesh = member_of(MEMBERS);
-    let (stored, known) = statement(4, 1, 2);
-    hear(&mut mesh, at(10), ONE, &Frame::Statements(vec![stored]));
-    frames(&mut mesh);
-    let (_, older) = statement(4, 1, 1);
-    let (_, unknown) = statement(6, 1, 1);
-    let offer = Frame::Offer(vec![known, older, unknown]);
-    hear(&mut mesh, at(11), ONE, &offer);
-    assert_eq!(frames(&mut mesh), [(ONE, wants(false, &[unknown]))]);
-}
-
 #[test]
 fn a_summary_is_answered_with_the_missing_statements_and_a_request() {
     let mut mesh = member_of(MEMBERS);

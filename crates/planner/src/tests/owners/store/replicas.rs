@@ -204,30 +204,6 @@ fn a_bad_pair_is_repaired_while_the_other_shard_keeps_a_ready_replica() {
 }
 
 #[test]
-fn replicas_wait_for_wire_version_4_and_then_keep_older_agents_out() {
-    let old = |n| Candidate {
-        wire_version: 3,
-        ..candidate(n, n)
-    };
-    let mut store = Store::new(None, false, &[1, 3, 4, 2]);
-    store.cell.planner.join(at(store.cell.now), old(5));
-    store.run(10);
-    store.change_policy(|policy| policy.primaries = Some(2));
-    store.run(5);
-    assert_eq!(
-        store.replication().blocked,
-        Some(ReplicationBlocked::OutdatedAgents)
-    );
-    assert_eq!(store.slots().len(), 4);
-    store.cell.planner.join(at(store.cell.now), candidate(5, 6));
-    store.run(10);
-    assert_eq!(store.shards(), "0:2 1:3");
-    store.cell.planner.join(at(store.cell.now), old(7));
-    assert_eq!(store.run(10), []);
-    assert_eq!(store.replication().refused_agents, ["agent-007"]);
-}
-
-#[test]
 fn replicas_of_other_applications_are_ready_while_they_are_healthy() {
     let mut store = Store::new(None, false, &[1, 3]);
     store.syncs = false;
