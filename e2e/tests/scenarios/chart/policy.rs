@@ -8,6 +8,7 @@ use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
 use slotmesh_e2e::wait;
 
 use crate::api::cell;
+use crate::router_objects::kubectl;
 use crate::{DEADLINE, fixture};
 
 const GARBAGE_COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-collector";
@@ -33,6 +34,8 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         "change its GossipCluster",
     )
     .await?;
+    a_migration_changes_nothing(test_cluster).await?;
+    a_name_is_not_enough(test_cluster, &newer).await?;
     let collector = Some(GARBAGE_COLLECTOR);
     denied(
         test_cluster,
@@ -77,6 +80,44 @@ pub async fn run(test_cluster: &TestCluster) -> Result<()> {
         .await?;
     statuses(test_cluster).await?;
     println!("  a record and a status are written by the operator alone");
+    Ok(())
+}
+
+/// Storage migration rewrites an object with a patch that has no field.
+async fn a_migration_changes_nothing(test_cluster: &TestCluster) -> Result<()> {
+    let empty = json!({
+        "apiVersion": "slotmesh.dev/v1alpha1", "kind": "GossipCell",
+        "metadata": {"name": "rules", "namespace": NAMESPACE},
+    });
+    let apply = ["apply", "--server-side", "--field-manager=migrator", "-f-"];
+    test_cluster
+        .plane
+        .kubectl_with_input(&apply, &empty.to_string())
+        .await?;
+    kubectl(test_cluster, "patch gcell rules --type=merge -p {}")
+        .await
+        .map(drop)
+}
+
+/// A ServiceAccount that is named like an operator administers its namespace, and then everything.
+async fn a_name_is_not_enough(test_cluster: &TestCluster, record: &Value) -> Result<()> {
+    let account = format!("{NAMESPACE}:team-slotmesh-operator");
+    let user = format!("system:serviceaccount:{account}");
+    for (binding, proof) in [
+        ("rolebinding", "gossipcells"),
+        ("clusterrolebinding", "tokenreviews"),
+    ] {
+        let bind =
+            format!("create {binding} team --clusterrole cluster-admin --serviceaccount {account}");
+        kubectl(test_cluster, &bind).await?;
+        let can_i = format!("auth can-i create {proof} --as {user}");
+        wait::until("the role to be in force", DEADLINE, async || {
+            kubectl(test_cluster, &can_i).await.map(Some)
+        })
+        .await?;
+        denied(test_cluster, Some(&user), "replace", record, "nobody else").await?;
+        kubectl(test_cluster, &format!("delete {binding} team")).await?;
+    }
     Ok(())
 }
 
