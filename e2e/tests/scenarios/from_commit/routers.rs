@@ -1,9 +1,10 @@
-//! Agents and routers that are pinned to the earlier commit's image keep their pods in an upgrade.
-//! The status names the settings that they lack until the image is raised, and the visitors that
-//! they placed keep their pods.
+//! The pinned upgrade of `docs/upgrading.md`. While the chart pins the earlier commit's image, agents
+//! and routers keep their pods, and the status names the settings that they lack. Then the cluster
+//! tries the new image, and visitors keep their pods. Unpinning replaces nothing again.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
+use slotmesh_e2e::cluster::chart::CHART;
 use slotmesh_e2e::cluster::test_cluster::TestCluster;
 use slotmesh_e2e::host::released;
 use slotmesh_e2e::wait;
@@ -20,16 +21,8 @@ const GENERATIONS: &str = "get daemonsets,deployments -o jsonpath={.items[*].met
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let installed = Installation::create(test_cluster, NAME, 3).await?;
     let test_cluster = installed.test_cluster;
-    let pinned = format!(
-        "agent: {{image: 'slotmesh/slotmesh-agent:{}'}}\n  router:",
-        released::TAG
-    );
     let assigned = "key: {cookie: sid}\n    missingKey: Assign\n    drainSeconds: 9";
-    apply_sample(
-        test_cluster,
-        &[("router:", &pinned), ("key: {query: visitor}", assigned)],
-    )
-    .await?;
+    apply_sample(test_cluster, &[("key: {query: visitor}", assigned)]).await?;
     VISITS.serving(test_cluster, 2).await?;
     let service = Service::of(test_cluster, VISITS).await?;
     let requests = Requests::to(service.address, 20);
@@ -51,7 +44,12 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     };
 
     let before = installed.kubectl(GENERATIONS).await?;
-    installed.replace_operators(Direction::Up).await?;
+    let pin = format!(
+        "--set=agent.image.registry=slotmesh,agent.image.repository=slotmesh-agent,\
+         agent.image.tag={}",
+        released::TAG
+    );
+    test_cluster.release(&["upgrade", &pin], CHART).await?;
     // The status of this change shows that the new operator has applied the children.
     patch(json!({"balancing": {"maxUnhealthyPercent": 41}})).await?;
     let after = installed.kubectl(GENERATIONS).await?;
@@ -67,7 +65,11 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let client = test_cluster.plane.client();
     let pinned_routers = VISITS.routers(&client).await?;
 
-    patch(json!({"agent": null})).await?;
+    let image = format!(
+        "localhost/slotmesh/slotmesh-agent:{}",
+        env!("CARGO_PKG_VERSION")
+    );
+    patch(json!({"agent": {"image": image}})).await?;
     condition(test_cluster, NAME, "Degraded", "AsExpected").await?;
     VISITS.serving(test_cluster, 2).await?;
     wait::until("the pinned routers to end", DEADLINE, async || {
@@ -77,6 +79,12 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
         Ok((!is_left).then_some(()))
     })
     .await?;
+
+    let before = installed.kubectl(GENERATIONS).await?;
+    installed.replace_operators(Direction::Up).await?;
+    patch(json!({"agent": null})).await?;
+    let after = installed.kubectl(GENERATIONS).await?;
+    ensure!(before == after, "unpinning has changed a pod template");
     let served = browsers.stop().await?;
     println!("  visitors with cookies of the pinned routers: {served}");
     served.ensure_all()?;
