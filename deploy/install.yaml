@@ -1070,6 +1070,11 @@ spec:
                     maxItems: 32
                     type: array
                     x-kubernetes-list-type: atomic
+                    x-kubernetes-validations:
+                    - message: the effect of a toleration must be NoSchedule, PreferNoSchedule
+                        or NoExecute; leave it out to tolerate all three
+                      rule: self.all(it, !has(it.effect) || it.effect in ['', 'NoSchedule',
+                        'PreferNoSchedule', 'NoExecute'])
                   update:
                     description: How agents are replaced when their pod template changes.
                     nullable: true
@@ -1355,12 +1360,14 @@ spec:
                         type: array
                       matchLabels:
                         additionalProperties:
+                          maxLength: 63
                           type: string
                         description: matchLabels is a map of {key,value} pairs. A
                           single {key,value} in the matchLabels map is equivalent
                           to an element of matchExpressions, whose key field is "key",
                           the operator is "In", and the values array contains only
                           "value". The requirements are ANDed.
+                        maxProperties: 1024
                         type: object
                     type: object
                     x-kubernetes-validations:
@@ -1369,6 +1376,18 @@ spec:
                       rule: (has(self.matchLabels) && self.matchLabels.size() > 0)
                         || (has(self.matchExpressions) && self.matchExpressions.size()
                         > 0)
+                    - message: the operator of an expression must be In, NotIn, Exists
+                        or DoesNotExist, in this spelling
+                      rule: '!has(self.matchExpressions) || self.matchExpressions.all(it,
+                        it.operator in [''In'', ''NotIn'', ''Exists'', ''DoesNotExist''])'
+                    - message: an expression with In or NotIn needs values; to match
+                        any value, use Exists
+                      rule: '!has(self.matchExpressions) || self.matchExpressions.all(it,
+                        !(it.operator in [''In'', ''NotIn'']) || has(it.values))'
+                    - message: a label value has only letters, digits, -, _ and .,
+                        and begins and ends with a letter or digit; copy it from kubectl
+                        get pods --show-labels
+                      rule: '!has(self.matchLabels) || self.matchLabels.all(key, self.matchLabels[key].matches(''^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$''))'
                   valkey:
                     description: |-
                       Declares that the pods are Valkey or Redis servers in cluster mode. Agents then configure
@@ -2726,8 +2745,16 @@ spec:
       expression: request.userInfo.username == "system:serviceaccount:slotmesh-system:slotmesh-operator"
     # Where two releases overlap, the second stands back. It learns so from a dry run alone, and what is really
     # written goes through: a policy that is applied beside another must not stop the first release.
+    # Anyone can choose a name. But only a cluster administrator can grant an operator's ClusterRole, and an
+    # operator is no administrator itself.
     - name: byOtherOperator
-      expression: request.userInfo.username.matches("^system:serviceaccount:[^:]+:[^:]*slotmesh[^:]*-operator$") && !request.dryRun
+      expression: >-
+        request.userInfo.username.matches("^system:serviceaccount:[^:]+:[^:]*slotmesh[^:]*-operator$") && !request.dryRun &&
+        authorizer.group("authentication.k8s.io").resource("tokenreviews").check("create").allowed() &&
+        !authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").check("delete").allowed()
+    # Storage migration rewrites each object unchanged, for example to encrypt it with a new key.
+    - name: changesNothing
+      expression: request.operation == "UPDATE" && object == oldObject
     - name: byGarbageCollector
       expression: request.userInfo.username == "system:serviceaccount:kube-system:generic-garbage-collector"
     - name: byNamespaceController
@@ -2736,11 +2763,11 @@ spec:
     - expression: variables.byOperator || variables.byOtherOperator || request.resource.resource != "gossipcells" || request.operation != "DELETE" || variables.byGarbageCollector || variables.byNamespaceController
       message: "a GossipCell goes with its GossipCluster and is deleted by nobody else: delete that (release slotmesh, namespace slotmesh-system)"
     # The garbage collector also takes owners and finalizers off an object; the record itself stays.
-    - expression: variables.byOperator || variables.byOtherOperator || request.resource.resource != "gossipcells" || request.operation != "UPDATE" || (variables.byGarbageCollector && object.spec == oldObject.spec)
+    - expression: variables.byOperator || variables.byOtherOperator || request.resource.resource != "gossipcells" || request.operation != "UPDATE" || variables.changesNothing || (variables.byGarbageCollector && object.spec == oldObject.spec)
       message: "a GossipCell is the operator's record and is written by nobody else: change its GossipCluster (release slotmesh, namespace slotmesh-system)"
     - expression: variables.byOperator || variables.byOtherOperator || request.resource.resource != "gossipcells" || request.operation != "CREATE"
       message: "a GossipCell is the operator's record and is written by nobody else: create a GossipCluster (release slotmesh, namespace slotmesh-system)"
-    - expression: variables.byOperator || variables.byOtherOperator || request.resource.resource != "gossipclusters"
+    - expression: variables.byOperator || variables.byOtherOperator || request.resource.resource != "gossipclusters" || variables.changesNothing
       message: "the status of a GossipCluster is written by the operator alone (release slotmesh, namespace slotmesh-system)"
 ---
 apiVersion: admissionregistration.k8s.io/v1

@@ -1,9 +1,12 @@
 //! Reads GossipClusters and their records, and finds the cluster that a user means.
 
+use std::borrow::Borrow;
+
 use futures::{StreamExt, TryStreamExt};
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::Value;
 use slotmesh_api::names::LABEL_CLUSTER_UID;
+use slotmesh_api::readable::{Readable, Unreadable};
 use slotmesh_api::{GossipCell, GossipCluster};
 use slotmesh_planner::in_force::in_force;
 use slotmesh_planner::some;
@@ -14,14 +17,45 @@ use crate::failure::Failure;
 /// Clusters that are read concurrently. The limit spares the API server.
 const AT_ONCE: usize = 8;
 
+/// A cluster as it was listed.
+#[derive(Clone, Debug)]
+pub struct Listed {
+    /// With an error, only a stand-in whose conditions report it.
+    pub cluster: GossipCluster,
+    pub error: Option<Unreadable>,
+}
+
+impl From<Readable<GossipCluster>> for Listed {
+    fn from(object: Readable<GossipCluster>) -> Self {
+        match object.read() {
+            Ok(cluster) => Self {
+                cluster,
+                error: None,
+            },
+            Err(error) => {
+                let mut cluster = object.into_stand_in();
+                let conditions = error.conditions(&cluster, jiff::Timestamp::now());
+                cluster.status.get_or_insert_default().conditions = conditions;
+                Self {
+                    cluster,
+                    error: Some(error),
+                }
+            }
+        }
+    }
+}
+
+impl Borrow<GossipCluster> for Listed {
+    fn borrow(&self) -> &GossipCluster {
+        &self.cluster
+    }
+}
+
 /// All clusters of the chosen namespace, or of all.
 ///
 /// # Errors
-/// If they cannot be read.
-pub async fn list(
-    connection: &Connection,
-    all_namespaces: bool,
-) -> Result<Vec<GossipCluster>, Failure> {
+/// If they cannot be listed.
+pub async fn list(connection: &Connection, all_namespaces: bool) -> Result<Vec<Listed>, Failure> {
     let (place, option) = if all_namespaces {
         ("all namespaces".to_owned(), "-A".to_owned())
     } else {
@@ -33,18 +67,37 @@ pub async fn list(
     };
     let what = format!("list GossipClusters in {place}");
     let can_i = format!("list gossipclusters.slotmesh.dev {option}");
-    let clusters = connection.api::<GossipCluster>(all_namespaces);
+    let clusters = connection.api::<Readable<GossipCluster>>(all_namespaces);
     let parameters = ListParams::default();
     let listed = connection.call(&what, &can_i, clusters.list(&parameters));
-    Ok(listed.await?.items)
+    Ok(listed.await?.into_iter().map(Listed::from).collect())
 }
 
 /// The cluster of that name; without a name the only one of the namespace.
 ///
 /// # Errors
-/// If there is none, or if there are several and none is named.
+/// If there is none, if there are several and none is named, or if it cannot be read.
 pub async fn find(connection: &Connection, name: Option<&str>) -> Result<GossipCluster, Failure> {
-    choose(list(connection, false).await?, name, &connection.namespace)
+    let Listed { cluster, error } =
+        choose(list(connection, false).await?, name, &connection.namespace)?;
+    error.map_or(Ok(cluster), |error| Err(error.into()))
+}
+
+/// The cluster of that name as it is now.
+///
+/// # Errors
+/// If it cannot be read.
+pub async fn get(connection: &Connection, name: &str) -> Result<GossipCluster, Failure> {
+    let what = format!("read the GossipCluster {name}");
+    let can_i = format!(
+        "get gossipclusters.slotmesh.dev -n {}",
+        connection.namespace
+    );
+    let clusters = connection.api::<Readable<GossipCluster>>(false);
+    Ok(connection
+        .call(&what, &can_i, clusters.get(name))
+        .await?
+        .read()?)
 }
 
 /// Changes a cluster by a merge patch, and returns the result.
@@ -63,21 +116,27 @@ pub async fn patch(
         field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
     };
-    let (clusters, patch) = (connection.api(false), Patch::Merge(patch));
+    let (clusters, patch) = (
+        connection.api::<Readable<GossipCluster>>(false),
+        Patch::Merge(patch),
+    );
     let patched = clusters.patch(name, &parameters, &patch);
-    connection.call(&what, &can_i, patched).await
+    Ok(connection.call(&what, &can_i, patched).await?.read()?)
 }
 
 /// Chooses among all clusters of a namespace.
 ///
 /// # Errors
 /// If there is none, or if there are several and none is named.
-pub fn choose(
-    mut clusters: Vec<GossipCluster>,
+pub fn choose<C: Borrow<GossipCluster>>(
+    mut clusters: Vec<C>,
     name: Option<&str>,
     namespace: &str,
-) -> Result<GossipCluster, Failure> {
-    let names: Vec<&str> = clusters.iter().map(|cluster| place(cluster).1).collect();
+) -> Result<C, Failure> {
+    let names: Vec<&str> = clusters
+        .iter()
+        .map(|cluster| place(cluster.borrow()).1)
+        .collect();
     if names.is_empty() {
         return Err(none(namespace));
     }
@@ -93,7 +152,7 @@ pub fn choose(
     };
     match clusters
         .into_iter()
-        .find(|cluster| place(cluster).1 == name)
+        .find(|cluster| place(C::borrow(cluster)).1 == name)
     {
         Some(cluster) => Ok(cluster),
         None => Err(Failure::new(format!(
@@ -130,12 +189,14 @@ pub async fn records(
 ) -> Result<Vec<GossipCell>, Failure> {
     let (namespace, name) = place(cluster);
     let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
-    let cells: kube::Api<GossipCell> = kube::Api::namespaced(connection.client.clone(), namespace);
+    let cells: kube::Api<Readable<GossipCell>> =
+        kube::Api::namespaced(connection.client.clone(), namespace);
     let of_cluster = ListParams::default().labels(&format!("{LABEL_CLUSTER_UID}={uid}"));
     let what = format!("read the GossipCells of {name}");
     let can_i = format!("list gossipcells.slotmesh.dev -n {namespace}");
     let listed = connection.call(&what, &can_i, cells.list(&of_cluster));
-    Ok(in_force(listed.await?.items))
+    let records: Result<_, _> = listed.await?.iter().map(Readable::read).collect();
+    Ok(in_force(records?))
 }
 
 /// Namespace and name of a cluster.

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use clap::{Arg, Command};
 use k8s_openapi::api::core::v1::Node;
-use kube::api::ListParams;
+use kube::api::{ListParams, PartialObjectMeta};
 use kube::{Api, ResourceExt};
+use slotmesh_api::readable::Readable;
 
 use crate::clusters;
 use crate::connection::ConnectionArguments;
@@ -109,11 +110,16 @@ async fn names(named: Named, before: &[String]) -> Option<Vec<String>> {
     match named {
         Named::Cluster => {
             let clusters = clusters::list(&connection, false).await.ok()?;
-            Some(clusters.iter().map(ResourceExt::name_any).collect())
+            Some(
+                clusters
+                    .iter()
+                    .map(|listed| listed.cluster.name_any())
+                    .collect(),
+            )
         }
         Named::Node => {
-            let nodes: Api<Node> = Api::all(connection.client);
-            let nodes = nodes.list_metadata(&ListParams::default()).await.ok()?;
+            let nodes: Api<Readable<PartialObjectMeta<Node>>> = Api::all(connection.client);
+            let nodes = nodes.list(&ListParams::default()).await.ok()?;
             Some(nodes.items.iter().map(ResourceExt::name_any).collect())
         }
     }

@@ -2,6 +2,8 @@
 
 mod proxy;
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io::ErrorKind::NotFound;
 use std::path::PathBuf;
@@ -11,8 +13,10 @@ use k8s_openapi::NamespaceResourceScope;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Api, Client, Config, Resource};
 use serde::de::DeserializeOwned;
+use slotmesh_api::readable::Unreadable;
 
 use crate::failure::Failure;
+use crate::screen::{Line, Screen, Style};
 
 /// The name under which the plugin changes objects. It must not begin with `kubectl`, because Flux
 /// undoes the changes of such managers.
@@ -63,6 +67,8 @@ pub struct Connection {
     pub is_namespace_named: bool,
     /// Address of the API server, for messages.
     pub server: String,
+    /// The warnings so far. Commands that poll would repeat them.
+    warnings: RefCell<BTreeSet<String>>,
 }
 
 impl ConnectionArguments {
@@ -92,6 +98,7 @@ impl ConnectionArguments {
             client,
             namespace,
             is_namespace_named,
+            warnings: RefCell::default(),
             server,
         })
     }
@@ -151,6 +158,16 @@ impl Connection {
             Api::all(self.client.clone())
         } else {
             Api::namespaced(self.client.clone(), &self.namespace)
+        }
+    }
+
+    /// Says, once, that an object is left out.
+    pub fn warn(&self, error: &Unreadable) {
+        if self.warnings.borrow_mut().insert(error.to_string()) {
+            let line = Line::new()
+                .add(Style::Wait, "warning: ")
+                .add(Style::Plain, format!("{error}. It is left out"));
+            Screen::of_stderr().print_error(&[line.wrapped(2)]);
         }
     }
 

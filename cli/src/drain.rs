@@ -180,7 +180,11 @@ async fn clusters_with_records(
             (own, Some(text))
         }
     };
-    let read = clusters.into_iter().map(async |cluster| {
+    for error in clusters.iter().filter_map(|listed| listed.error.as_ref()) {
+        connection.warn(error);
+    }
+    let readable = clusters.into_iter().filter(|listed| listed.error.is_none());
+    let read = readable.map(async |clusters::Listed { cluster, .. }| {
         let cells = cells_of(connection, &cluster).await?;
         Ok::<_, Failure>((cluster, cells))
     });

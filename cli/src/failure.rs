@@ -1,6 +1,7 @@
 //! An error that keeps a command from giving a result, and the next step.
 
 use kube::Error;
+use slotmesh_api::readable::Unreadable;
 
 use crate::screen::{Line, Style};
 
@@ -86,6 +87,12 @@ impl Failure {
                 .map(|next| Line::command("next:  ", next)),
         );
         lines
+    }
+}
+
+impl From<Unreadable> for Failure {
+    fn from(error: Unreadable) -> Self {
+        Self::new(error.to_string()).next(error.next())
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use kube::api::ListParams;
 use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
+use slotmesh_api::readable::Readable;
 
 use crate::connection::{Connection, Namespaced};
 use crate::failure::Failure;
@@ -14,6 +15,23 @@ const PAGE: u32 = 500;
 /// Pages that are read of one kind: 50 000 objects, more than a Kubernetes cluster has of any that
 /// is read here.
 const PAGES_MAX: usize = 100;
+
+/// Passes an object to `keep`, or warns that it cannot be read.
+pub fn readable<K, T>(
+    connection: &Connection,
+    keep: impl Fn(K) -> Option<T>,
+) -> impl Fn(Readable<K>) -> Option<T>
+where
+    K: Resource<DynamicType = ()> + DeserializeOwned,
+{
+    move |object| {
+        object
+            .read()
+            .inspect_err(|error| connection.warn(error))
+            .ok()
+            .and_then(&keep)
+    }
+}
 
 /// What `keep` makes of the objects of all namespaces.
 ///
@@ -25,7 +43,14 @@ pub async fn list_all<K: Namespaced, T>(
     keep: impl Fn(K) -> Option<T>,
 ) -> Result<Vec<T>, Failure> {
     let api = Api::all(connection.client.clone());
-    pages(connection, &api, parameters, " -A", keep).await
+    pages(
+        connection,
+        &api,
+        parameters,
+        " -A",
+        readable(connection, keep),
+    )
+    .await
 }
 
 /// What `keep` makes of the objects of one namespace.
@@ -40,7 +65,14 @@ pub async fn list_within<K: Namespaced, T>(
 ) -> Result<Vec<T>, Failure> {
     let api = Api::namespaced(connection.client.clone(), namespace);
     let place = format!(" -n {namespace}");
-    pages(connection, &api, parameters, &place, keep).await
+    pages(
+        connection,
+        &api,
+        parameters,
+        &place,
+        readable(connection, keep),
+    )
+    .await
 }
 
 /// Lists through `api`. `place` is the namespace option for `kubectl auth can-i`.
@@ -49,10 +81,10 @@ pub async fn list_within<K: Namespaced, T>(
 /// If the objects cannot be listed.
 pub async fn pages<K, T>(
     connection: &Connection,
-    api: &Api<K>,
+    api: &Api<Readable<K>>,
     parameters: &ListParams,
     place: &str,
-    keep: impl Fn(K) -> Option<T>,
+    keep: impl Fn(Readable<K>) -> Option<T>,
 ) -> Result<Vec<T>, Failure>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,

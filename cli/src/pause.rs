@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use kube::Api;
 use serde_json::json;
-use slotmesh_api::GossipCluster;
 
 use crate::CommandResult;
 use crate::clusters::{self, place};
@@ -34,7 +32,6 @@ pub async fn run(
 ) -> Result<CommandResult, Failure> {
     let cluster = clusters::find(connection, arguments.cluster.as_deref()).await?;
     let (namespace, name) = place(&cluster);
-    let api: Api<GossipCluster> = connection.api(false);
     let patch = json!({"spec": {"paused": paused}});
     let generation = clusters::patch(connection, &cluster, patch)
         .await?
@@ -44,10 +41,8 @@ pub async fn run(
     if !arguments.waiting.wait {
         return Ok(CommandResult::Healthy);
     }
-    let what = format!("read the GossipCluster {name}");
-    let can_i = format!("get gossipclusters.slotmesh.dev -n {namespace}");
     let observed = until(arguments.waiting.limit(Duration::ZERO), async || {
-        let cluster = connection.call(&what, &can_i, api.get(name)).await?;
+        let cluster = clusters::get(connection, name).await?;
         let observed = cluster.status.and_then(|status| status.observed_generation);
         Ok(observed >= generation)
     });

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use kube::Api;
 use serde_json::json;
 use slotmesh_api::names::ANNOTATION_ROTATE_KEYS;
 use slotmesh_api::{GossipCluster, KeyRotationStatus, KeyRotationStep};
@@ -39,7 +38,6 @@ pub async fn run(
 ) -> Result<CommandResult, Failure> {
     let cluster = clusters::find(connection, arguments.cluster.as_deref()).await?;
     let (namespace, name) = place(&cluster);
-    let api: Api<GossipCluster> = connection.api(false);
     let request = format!("{:.3}", jiff::Timestamp::now());
     let patch = json!({"metadata": {"annotations": {ANNOTATION_ROTATE_KEYS: request}}});
     let before = rotation(clusters::patch(connection, &cluster, patch).await?);
@@ -61,13 +59,11 @@ pub async fn run(
         screen.print(&[Line::command("next:  ", follow)]);
         return Ok(CommandResult::Healthy);
     }
-    let what = format!("read the GossipCluster {name}");
-    let can_i = format!("get gossipclusters.slotmesh.dev -n {namespace}");
     let mut last: Option<KeyRotationStatus> = None;
     let mut withdrawn_since: Option<Instant> = None;
     let mut is_withdrawn = false;
     let done = until(arguments.waiting.limit(STEPS_TAKE), async || {
-        let cluster = connection.call(&what, &can_i, api.get(name)).await?;
+        let cluster = clusters::get(connection, name).await?;
         let asked = cluster.key_rotation_request().map(str::to_owned);
         let now = rotation(cluster);
         match request.state(asked.as_deref(), now.as_ref()) {

@@ -14,9 +14,8 @@ mod watch;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use slotmesh_api::GossipCluster;
 
-use crate::clusters;
+use crate::clusters::{self, Listed};
 use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::screen::Screen;
@@ -111,8 +110,8 @@ async fn read_once(
     }
     // The overview needs only the GossipClusters, not their records, pods and events.
     let is_brief = chosen.len() > 1 && arguments.output.is_none();
-    let gathered = chosen.into_iter().map(async |cluster: GossipCluster| {
-        if is_brief {
+    let gathered = chosen.into_iter().map(async |Listed { cluster, error }| {
+        if is_brief || error.is_some() {
             return Ok(Gathered::of(cluster));
         }
         gather::gather(connection, cluster).await

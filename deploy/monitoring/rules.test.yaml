@@ -227,6 +227,36 @@ tests:
         alertname: SlotMeshNoOperatorLeads
         exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: *leaderless}]
 
+  - name: a list fails for a minute, and later for good
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_operator_failing_lists{namespace="slotmesh-system", pod="a", kind="pods"}', values: '1 1 0+0x17 1+0x100'}
+    alert_rule_test:
+      - {eval_time: 11m, alertname: SlotMeshOperatorCannotList}
+      - eval_time: 12m
+        alertname: SlotMeshOperatorCannotList
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: slotmesh-system, kind: pods}
+            exp_annotations:
+              summary: An operator cannot list what it needs.
+              description: >-
+                An operator in slotmesh-system has been unable to list or watch pods for 2 minutes. It misses their
+                changes, and after a restart it may serve no cluster.
+              runbook_url: docs/runbooks.md#slotmeshoperatorcannotlist
+    promql_expr_test:
+      - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshOperatorCannotList"}', value: 1}]}
+
+  - name: a cluster becomes unreadable, which does not mean that its slots are unserved
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_ready{namespace="web", gossipcluster="jobs", pod="a"}', values: '1+0x9 0+0x110'}
+      - {series: 'slotmesh_cluster_stalled{namespace="web", gossipcluster="jobs", pod="a"}', values: '0+0x9 1+0x110'}
+      - {series: 'slotmesh_cluster_unreadable{namespace="web", gossipcluster="jobs", pod="a"}', values: '0+0x9 1+0x110'}
+    promql_expr_test:
+      - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshClusterStalled"}', value: 1}]}
+
   - name: one needless takeover, and later three more
     interval: 30s
     input_series:

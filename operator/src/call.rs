@@ -19,6 +19,8 @@ pub enum CallError {
     Refused(Box<Status>),
     #[error("the API server cannot be reached: {0}")]
     Unreachable(#[source] Box<kube::Error>),
+    #[error("the object cannot be read: {0}")]
+    Unreadable(#[source] serde_json::Error),
     /// If the call was a write, it may have taken effect anyway.
     #[error("the API server did not answer in time")]
     TimedOut,
@@ -60,6 +62,7 @@ pub async fn with_timeout<T>(call: impl Future<Output = kube::Result<T>>) -> Res
     match tokio::time::timeout(TIMEOUT, call).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(kube::Error::Api(status))) => Err(CallError::Refused(status)),
+        Ok(Err(kube::Error::SerdeError(error))) => Err(CallError::Unreadable(error)),
         Ok(Err(error)) => Err(CallError::Unreachable(Box::new(error))),
         Err(_) => Err(CallError::TimedOut),
     }

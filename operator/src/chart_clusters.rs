@@ -13,6 +13,7 @@ use kube::{Api, Resource, ResourceExt};
 use serde_json::{Value, json};
 use slotmesh_api::GossipCluster;
 use slotmesh_api::conditions::reasons;
+use slotmesh_api::readable::Readable;
 
 use crate::context::Context;
 use crate::{call, events};
@@ -53,7 +54,8 @@ async fn apply(
     source: &ConfigMap,
     applied: &mut Option<String>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let clusters: Api<GossipCluster> = Api::namespaced(context.client.clone(), &context.namespace);
+    let clusters: Api<Readable<GossipCluster>> =
+        Api::namespaced(context.client.clone(), &context.namespace);
     let owner = source.owner_ref(&()).ok_or("the ConfigMap has no UID")?;
     if let Some(cluster) = call::with_timeout(clusters.get_opt(name)).await? {
         let is_owned = cluster.owner_references().contains(&owner);

@@ -25,6 +25,7 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use parking_lot::Mutex;
 use slotmesh_api::GossipCluster;
 use slotmesh_api::conditions::reasons;
+use slotmesh_api::readable::Unreadable;
 use slotmesh_map::identity::Uid;
 use tokio::sync::Semaphore;
 
@@ -163,6 +164,9 @@ async fn run_steps(
     memory: &mut Memory,
 ) -> Result<Action, Error> {
     let context = &*reconciler.context;
+    if let Some((stand_in, error)) = context.views.unreadable_cluster(id) {
+        return report_unreadable(context, &stand_in, id, &error, memory).await;
+    }
     // The cluster may have changed while this reconcile waited for its permit.
     let current = || {
         let cluster = context.views.live_cluster(id)?;
@@ -246,6 +250,24 @@ async fn run_steps(
     }
 }
 
+async fn report_unreadable(
+    context: &Context,
+    stand_in: &GossipCluster,
+    id: &ClusterId,
+    error: &Unreadable,
+    memory: &mut Memory,
+) -> Result<Action, Error> {
+    notices::failed(context, stand_in, id, &error.into(), &mut memory.notices).await;
+    let status = status::unreadable::report(context, stand_in, id, error)
+        .await
+        .map_err(|error| {
+            tracing::warn!(cluster = %id, %error, "the status was not written");
+            Error::Transient(error.to_string())
+        })?;
+    memory.series.show(&status, 0, None);
+    Ok(Action::await_change())
+}
+
 /// No step fails because a cache has stopped following, so this is checked by itself.
 fn refused_watch(context: &Context, cluster: &GossipCluster, id: &ClusterId) -> Option<Error> {
     let refusals = &context.views.refusals;
@@ -272,8 +294,10 @@ async fn apply_secrets_and_children(
     let mut restored = Vec::new();
     let restoring = context.keys.restore(id, &mut restored).await;
     notices::keys_restored(context, cluster, id, restored).await;
-    let mut applied =
-        apply::children(context, cluster, id, keys, cells, &report.labels, memory).await;
+    let mut applied = match context.views.unreadable_part(id) {
+        Some(error) => Applied::failed(Error::from(&error)),
+        None => apply::children(context, cluster, id, keys, cells, &report.labels, memory).await,
+    };
     applied.error = restoring.err().map(Error::from).or(applied.error);
     applied
 }

@@ -1,6 +1,7 @@
 //! Why the operator could not do what the spec of a cluster asks for.
 
 use slotmesh_api::conditions::reasons;
+use slotmesh_api::readable::Unreadable;
 use thiserror::Error;
 
 use crate::call::CallError;
@@ -66,6 +67,9 @@ impl From<KeysError> for Error {
             KeysError::Call(CallError::Refused(status)) if status.code == 403 => {
                 Self::stalled(reasons::FORBIDDEN_BY_RBAC, message)
             }
+            KeysError::Call(CallError::Unreadable(_)) => {
+                Self::stalled(reasons::UNREADABLE, message)
+            }
             KeysError::Call(_) | KeysError::Edited(_) | KeysError::Generate(_) => {
                 Self::Transient(message)
             }
@@ -73,8 +77,17 @@ impl From<KeysError> for Error {
     }
 }
 
+impl From<&Unreadable> for Error {
+    fn from(error: &Unreadable) -> Self {
+        Self::stalled(reasons::UNREADABLE, error.message())
+    }
+}
+
 impl From<RecordFailure> for Error {
     fn from(failure: RecordFailure) -> Self {
-        Self::Transient(failure.to_string())
+        match failure {
+            RecordFailure::Unreadable(message) => Self::stalled(reasons::UNREADABLE, message),
+            other => Self::Transient(other.to_string()),
+        }
     }
 }

@@ -24,6 +24,7 @@ use kube::core::Selector;
 use kube::{Api, Client};
 use prometheus::IntCounter;
 use slotmesh_api::conditions::events::NODE_DEAD;
+use slotmesh_api::readable::Readable;
 use slotmesh_planner::Policy;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -188,7 +189,7 @@ impl Task {
 
     async fn mark(&self, pod: &ReadyPod) -> bool {
         let (name, parameters) = (&pod.name, PatchParams::default());
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
+        let pods: Api<Readable<Pod>> = Api::namespaced(self.client.clone(), &pod.namespace);
         let patch = Patch::Strategic(marks::patch(
             pod.uid,
             &self.message(pod),

@@ -15,6 +15,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Map, Value, json};
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::conditions::types::{DEGRADED, READY};
+use slotmesh_api::readable::Readable;
 use slotmesh_api::{GossipCluster, GossipClusterStatus, names};
 use thiserror::Error;
 
@@ -147,10 +148,10 @@ pub async fn run(client: Client, check: &CheckInstall) -> Result<(), CheckError>
 }
 
 async fn check_existing(client: &Client, scope: &Scope) -> Result<(), CheckError> {
-    for api in scope.apis::<GossipCluster>(client) {
+    for api in scope.apis::<Readable<GossipCluster>>(client) {
         let all = ListParams::default();
         for cluster in in_time("list the GossipClusters", api.list(&all)).await? {
-            if let Some(message) = cluster.status.as_ref().and_then(network_problem) {
+            if let Some(message) = cluster.part(&["status"]).as_ref().and_then(network_problem) {
                 let namespace = cluster.namespace().unwrap_or_default();
                 let cluster = format!("{namespace}/{}", cluster.name_any());
                 return Err(CheckError::Network { cluster, message });
@@ -181,14 +182,19 @@ async fn try_cluster(
     print: &impl Fn(&str),
 ) -> Result<(), CheckError> {
     let deadline = Instant::now() + Duration::from_secs(check.timeout_seconds.into());
-    let pods: Api<Pod> = Api::namespaced(client.clone(), &check.namespace);
+    let pods: Api<Readable<Pod>> = Api::namespaced(client.clone(), &check.namespace);
     let of_agents = ListParams::default().labels(&format!("{}={name}", names::LABEL_CLUSTER));
-    let agents = async || in_time("list the agents' pods", pods.list(&of_agents)).await;
+    let agents = async || {
+        let listed = in_time("list the agents' pods", pods.list(&of_agents)).await?;
+        Ok(Vec::from_iter(
+            listed.iter().filter_map(|pod| pod.read().ok()),
+        ))
+    };
     let mut said = String::new();
     loop {
         let cluster = in_time("read the GossipCluster", clusters.get(name)).await?;
         let (mut ready, mut now) = standing(&cluster.status.unwrap_or_default());
-        if ready && heartbeats::are_missing(&agents().await?.items).await {
+        if ready && heartbeats::are_missing(&agents().await?).await {
             ready = false;
             now = format!(
                 "waiting for heartbeats between the agents, by {}/UDP",
@@ -213,7 +219,7 @@ async fn try_cluster(
         tokio::time::sleep(PAUSE).await;
     }
     loop {
-        match locate::ask_any(&agents().await?.items, KEY).await {
+        match locate::ask_any(&agents().await?, KEY).await {
             Ok(answer) => {
                 print(&format!(
                     "{} says that {KEY} belongs to {} (slot {}, epoch {})",

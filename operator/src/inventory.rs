@@ -38,7 +38,7 @@ const TAINTS_OF_HEALTH: [&str; 2] = [
 ];
 
 /// Taints by which cluster-autoscaler and Karpenter mark a node that they are removing.
-const TAINTS_OF_REMOVAL: [&str; 3] = [
+pub(crate) const TAINTS_OF_REMOVAL: [&str; 3] = [
     "ToBeDeletedByClusterAutoscaler",
     "karpenter.sh/disrupted",
     "karpenter.sh/disruption",

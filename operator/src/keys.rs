@@ -18,12 +18,14 @@ use std::time::SystemTime;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::PartialObjectMetaExt;
 use kube::api::{
     DeleteParams, ListParams, PartialObjectMeta, Patch, PatchParams, PostParams, Preconditions,
 };
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use slotmesh_api::names::{self, ANNOTATION_ACCEPT_KEY_LOSS, OPERATOR_NAME};
+use slotmesh_api::readable::Readable;
 use slotmesh_map::identity::Keypair;
 use slotmesh_map::seal::SealKey;
 use slotmesh_transport::authority::Authority;
@@ -154,7 +156,7 @@ pub enum WhenMissing {
 pub struct KeyStore {
     secrets: Api<Secret>,
     /// The same Secrets without their data.
-    watched: Api<PartialObjectMeta<Secret>>,
+    watched: Api<Readable<PartialObjectMeta<Secret>>>,
     tenure: Tenure,
     held: Held,
     shown: Shown,
@@ -325,9 +327,11 @@ impl KeyStore {
     /// If the call to the API server fails.
     pub async fn list(&self) -> Result<Vec<PartialObjectMeta<Secret>>, KeysError> {
         let parameters = ListParams::default().labels(&selector());
-        Ok(call::with_timeout(self.secrets.list_metadata(&parameters))
+        Ok(call::with_timeout(self.watched.list(&parameters))
             .await?
-            .items)
+            .into_iter()
+            .map(|secret| secret.into_metadata().into_response_partial())
+            .collect())
     }
 
     /// Deletes this Secret, unless it was changed or replaced since it was read.

@@ -4,15 +4,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::api::PartialObjectMeta;
 use kube::api::{DeleteParams, ListParams, PostParams, Preconditions};
 use kube::core::Request;
 use kube::{Api, Client, Resource, ResourceExt};
 use parking_lot::RwLock;
 use slotmesh_api::GossipCell;
 use slotmesh_api::names::{FIELD_MANAGER_MAP, LABEL_CLUSTER, LABEL_CLUSTER_UID};
+use slotmesh_api::readable::Readable;
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::Map;
 use slotmesh_planner::{DeselectedPod, PodFacts};
@@ -97,7 +100,7 @@ impl ApiServer {
     /// If a call to the API server fails, or a record is not sound.
     pub async fn reseal(&self, cluster: &ClusterId, era: u32) -> Result<(), RecordFailure> {
         let RecordContext { owner, keys } = self.context(cluster.uid)?;
-        let (cells, parameters) = (self.cells(cluster), as_map_manager());
+        let (cells, parameters) = (self.cells::<GossipCell>(cluster), as_map_manager());
         for record in self.records_of(cluster).await? {
             if u32::try_from(record.spec.era).is_ok_and(|found| found >= era) {
                 continue;
@@ -123,13 +126,10 @@ impl ApiServer {
     /// # Errors
     /// If a call to the API server fails.
     pub async fn delete_orphaned_records(&self, cluster: &ClusterId) -> Result<(), RecordFailure> {
-        let cells = self.cells(cluster);
+        let cells = self.cells::<Readable<PartialObjectMeta<GossipCell>>>(cluster);
         let parameters = ListParams::default().labels(&format!("{LABEL_CLUSTER}={}", cluster.name));
         let uid = cluster.uid.to_string();
-        for record in call::with_timeout(cells.list_metadata(&parameters))
-            .await?
-            .items
-        {
+        for record in call::with_timeout(cells.list(&parameters)).await?.items {
             let of = labels::cluster_uid(record.labels(), &cluster.name);
             if !record.owner_references().is_empty() || of.is_none_or(|of| of == uid) {
                 continue;
@@ -152,12 +152,26 @@ impl ApiServer {
     async fn records_of(&self, cluster: &ClusterId) -> Result<Vec<GossipCell>, RecordFailure> {
         let selector = format!("{LABEL_CLUSTER_UID}={}", cluster.uid);
         let parameters = ListParams::default().labels(&selector);
-        Ok(call::with_timeout(self.cells(cluster).list(&parameters))
+        call::with_timeout(self.cells(cluster).list(&parameters))
             .await?
-            .items)
+            .iter()
+            .map(read_record)
+            .collect()
     }
 
-    fn cells(&self, cluster: &ClusterId) -> Api<GossipCell> {
+    async fn pod(&self, namespace: &str, name: &str) -> Result<Option<Pod>, ApiFailure> {
+        let pods: Api<Readable<Pod>> = Api::namespaced(self.client.clone(), namespace);
+        call::with_timeout(pods.get_opt(name))
+            .await
+            .map_err(|error| ApiFailure(error.to_string()))?
+            .map(|pod| pod.read().map_err(|error| ApiFailure(error.to_string())))
+            .transpose()
+    }
+
+    fn cells<K>(&self, cluster: &ClusterId) -> Api<K>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+    {
         Api::namespaced(self.client.clone(), &cluster.namespace)
     }
 
@@ -190,9 +204,7 @@ impl Kubernetes for ApiServer {
     }
 
     async fn live_pod(&self, namespace: &str, name: &str) -> Result<Option<PodFacts>, ApiFailure> {
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-        let pod = call::with_timeout(pods.get_opt(name)).await;
-        let pod = pod.map_err(|error| ApiFailure(error.to_string()))?;
+        let pod = self.pod(namespace, name).await?;
         Ok(pod.and_then(|pod| pod_facts(&pod, &self.nodes.read())))
     }
 
@@ -202,9 +214,7 @@ impl Kubernetes for ApiServer {
         name: &str,
         uid: Uid,
     ) -> Result<DeselectedPod, ApiFailure> {
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-        let pod = call::with_timeout(pods.get_opt(name)).await;
-        let pod = pod.map_err(|error| ApiFailure(error.to_string()))?;
+        let pod = self.pod(namespace, name).await?;
         let pod = pod.filter(|pod| pod.uid() == Some(uid.to_string()));
         Ok(pod.as_ref().map_or(DeselectedPod::Gone, owners::deselected))
     }
@@ -213,9 +223,13 @@ impl Kubernetes for ApiServer {
         let (context, uid) = (self.context(cluster.uid)?, cluster.uid.to_string());
         // Not by label: somebody may have removed that, but `clusterRef` cannot be changed.
         let listed = call::with_timeout(self.cells(cluster).list(&ListParams::default())).await?;
-        let own = listed
-            .into_iter()
-            .filter(|record| record.spec.cluster_ref.uid == uid);
+        let own: Vec<GossipCell> = listed
+            .iter()
+            .filter(|record: &&Readable<GossipCell>| {
+                record.part(&["spec", "clusterRef", "uid"]).as_ref() == Some(&uid)
+            })
+            .map(read_record)
+            .collect::<Result<_, _>>()?;
         let read = |record: GossipCell| {
             let open = |keys: &KeySet| record::from_object(cluster, &record, &keys.seal);
             let opened = match (open(&context.keys.signing), &context.keys.other) {
@@ -224,7 +238,7 @@ impl Kubernetes for ApiServer {
             };
             (record.name_any(), opened)
         };
-        Ok(own.map(read).collect())
+        Ok(own.into_iter().map(read).collect())
     }
 
     async fn delete_record(
@@ -237,7 +251,8 @@ impl Kubernetes for ApiServer {
             resource_version: Some(version.0.clone()),
             uid: None,
         });
-        match call::write(&self.tenure, self.cells(cluster).delete(cell, &parameters)).await {
+        let cells = self.cells::<Readable<GossipCell>>(cluster);
+        match call::write(&self.tenure, cells.delete(cell, &parameters)).await {
             Err(error) if error.code() != Some(404) => Err(error.into()),
             _ => Ok(()),
         }
@@ -259,10 +274,21 @@ impl Kubernetes for ApiServer {
         )?;
         let request = strict_write(cluster, &object, parent.is_some())
             .map_err(|error| RecordFailure::Invalid(error.to_string()))?;
-        let cell: GossipCell = call::write(&self.tenure, self.client.request(request)).await?;
-        let version = cell.metadata.resource_version.unwrap_or_default();
+        let cell: Readable<GossipCell> =
+            call::write(&self.tenure, self.client.request(request)).await?;
+        let version = cell.resource_version().unwrap_or_default();
         Ok(RecordVersion(version))
     }
+}
+
+/// An unreadable record fails the whole listing of its cluster, so that it never counts as missing.
+fn read_record(record: &Readable<GossipCell>) -> Result<GossipCell, RecordFailure> {
+    record.read().map_err(|error| {
+        RecordFailure::Unreadable(format!(
+            "{error}. The operator deletes nothing, and pods keep their slots; next: upgrade \
+             SlotMesh to the release that wrote this record"
+        ))
+    })
 }
 
 /// The request that creates or replaces a record. An API server whose CRD lacks one of its fields

@@ -12,10 +12,12 @@ use std::time::Duration;
 use futures::{StreamExt, future, stream};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
+use kube::api::PartialObjectMeta;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::names;
+use slotmesh_api::readable::Readable;
 use slotmesh_planner::agent_nodes::{AgentNodes, Demand, LabelPlan, NodeState};
 use slotmesh_transport::clock;
 use tokio::sync::watch;
@@ -308,8 +310,8 @@ async fn set_label(
         field_manager: Some(names::FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
     };
-    let nodes: Api<Node> = Api::all(context.client.clone());
-    let call = nodes.patch_metadata(node, &parameters, &patch);
+    let nodes: Api<Readable<PartialObjectMeta<Node>>> = Api::all(context.client.clone());
+    let call = nodes.patch(node, &parameters, &patch);
     match call::write(&context.tenure, call).await {
         Ok(_) => {
             let what = if is_wanted { "set" } else { "removed" };

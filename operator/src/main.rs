@@ -154,10 +154,10 @@ async fn run(config: Config) -> Result<(), Failure> {
         "operator started"
     );
 
-    let mut views = Arc::new(Views::start(&client, &config.view_config()));
+    let mut views = Arc::new(Views::start(&client, &config.view_config(), &metrics));
     loop {
         if elector.take_restored() {
-            views = Arc::new(Views::start(&client, &config.view_config()));
+            views = Arc::new(Views::start(&client, &config.view_config(), &metrics));
         }
         let work = async {
             let tenure = tokio::select! {

@@ -4,7 +4,8 @@
 pub(crate) mod clusters;
 
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
+    Registry,
 };
 
 use clusters::Clusters;
@@ -37,6 +38,7 @@ pub struct Metrics {
     pub needless_takeovers: IntCounter,
     /// Cells that this operator runs.
     pub cells: IntGauge,
+    pub(crate) failing_lists: IntGaugeVec,
     pub(crate) epochs: IntCounter,
     pub(crate) write_seconds: Histogram,
     pub(crate) write_failures: IntCounterVec,
@@ -108,7 +110,18 @@ impl Metrics {
         for share in Self::SHARES {
             convergence_seconds.with_label_values(&[share]);
         }
+        let failing_lists = IntGaugeVec::new(
+            Opts::new(
+                "slotmesh_operator_failing_lists",
+                "Kinds that the operator cannot list, or may not watch. With watchNamespaces, each \
+                 namespace counts.",
+            ),
+            &["kind"],
+        )?;
+        registry.register(Box::new(failing_lists.clone()))?;
+        failing_lists.with_label_values(&["gossipclusters"]);
         Ok(Self {
+            failing_lists,
             leader: gauge("slotmesh_operator_leader", "1 while this operator leads.")?,
             leader_changes: counter(
                 "slotmesh_operator_leader_changes_total",

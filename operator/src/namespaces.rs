@@ -7,6 +7,7 @@ use std::str::FromStr;
 use k8s_openapi::NamespaceResourceScope;
 use kube::api::{ApiResource, DynamicObject};
 use kube::{Api, Client, Resource};
+use slotmesh_api::readable::Readable;
 
 /// Number of namespaces that can be named; each costs one watch for each kind.
 const NAMESPACES_MAX: usize = 64;
@@ -35,7 +36,11 @@ impl Scope {
 
     /// Like [`Scope::apis`], for a kind that is known only by its name.
     #[must_use]
-    pub fn apis_of(&self, client: &Client, resource: &ApiResource) -> Vec<Api<DynamicObject>> {
+    pub fn apis_of(
+        &self,
+        client: &Client,
+        resource: &ApiResource,
+    ) -> Vec<Api<Readable<DynamicObject>>> {
         self.each(
             || Api::all_with(client.clone(), resource),
             |namespace| Api::namespaced_with(client.clone(), namespace, resource),

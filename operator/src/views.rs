@@ -9,6 +9,7 @@ mod join_service;
 mod listing;
 mod node_labels;
 mod nodes;
+pub(crate) mod reading;
 mod records;
 mod refusals;
 mod selected;
@@ -19,11 +20,11 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::{DynamicObject, PartialObjectMeta};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{DynamicObject, ObjectMeta, PartialObjectMeta};
 use kube::runtime::reflector::store::Writer;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::{WatchStreamExt, watcher};
@@ -31,6 +32,7 @@ use kube::{Api, Client, Resource};
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use slotmesh_api::names::{self, APP_NAME, PART_OF};
+use slotmesh_api::readable::{LARGE_OBJECTS_PER_PAGE, Readable, Unreadable};
 use slotmesh_api::{GossipCell, GossipCluster};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -40,6 +42,7 @@ use crate::children::{Child, DEPLOYMENT, KINDS, ROUTER_KINDS, resource_of};
 use crate::failover::kubelets::Kubelets;
 use crate::interface::ClusterId;
 use crate::inventory::{Nodes, cluster_of};
+use crate::metrics::Metrics;
 use crate::namespaces::Scope;
 
 use agents::AgentIndex;
@@ -48,15 +51,18 @@ pub use ended::EndedPods;
 pub use join_service::{JoinService, ServiceName};
 use listing::{Listed, Listing};
 pub use node_labels::{AgentLabel, NodeLabels, NodeTraits};
+use reading::{Keep, Unreadables, or_stand_in, watchers};
 pub use records::Records;
 pub use refusals::{Refusals, Subject};
 pub use selected::SelectedView;
-use trim::{trim, trim_pod};
+use trim::trim_pod;
 
 /// Seconds after which a watch is started anew. If an API server disappears without notice, the
 /// operator finds out a few seconds after that. Only then does the next watch go to another server,
 /// or to the same one if it is back.
 pub(crate) const WATCH_SECONDS: u32 = 20;
+/// Pods in one page of a list. A page is in memory whole, as text.
+pub(crate) const PODS_PER_PAGE: u32 = 100;
 
 /// Objects of one kind, from every watched namespace.
 #[derive(Debug)]
@@ -79,6 +85,7 @@ where
     namespace: Option<String>,
     store: Store<T>,
     listing: watch::Receiver<Listing>,
+    unreadables: Unreadables,
 }
 
 impl<T> View<T>
@@ -99,6 +106,13 @@ where
             .iter()
             .flat_map(|part| part.store.state())
             .collect()
+    }
+
+    /// The first object with matching metadata of which the view has only a stand-in.
+    fn unreadable(&self, matches: impl Fn(&ObjectMeta) -> bool) -> Option<Unreadable> {
+        self.parts
+            .iter()
+            .find_map(|part| part.unreadables.find(&matches))
     }
 
     pub(crate) fn stores(&self) -> Vec<Store<T>> {
@@ -146,7 +160,7 @@ pub struct ViewConfig {
 /// The views; dropping them ends the watches.
 #[derive(Debug)]
 pub struct Views {
-    /// Every cluster.
+    /// Every cluster, or its stand-in. To act on one, use [`Views::live_cluster`].
     pub clusters: View<GossipCluster>,
     /// Pods of agents.
     pods: View<Pod>,
@@ -154,9 +168,10 @@ pub struct Views {
     /// Those of them that have finished.
     pub ended: EndedPods,
     /// DaemonSets of agents.
-    pub daemon_sets: View<DaemonSet>,
-    /// The other children, by the plural of their kind.
-    children: BTreeMap<&'static str, View<DynamicObject>>,
+    pub daemon_sets: View<Readable<DaemonSet>>,
+    /// The other children, by the plural of their kind. All children are kept as text, because
+    /// `podOverrides` can make their trees large.
+    children: BTreeMap<&'static str, View<Readable<DynamicObject>>>,
     /// Versions of the records.
     pub records: Records,
     /// Nodes, as far as they may be read.
@@ -184,7 +199,7 @@ fn child_views(
     scope: &Scope,
     of_agents: &watcher::Config,
     refusals: &Refusals,
-) -> BTreeMap<&'static str, View<DynamicObject>> {
+) -> BTreeMap<&'static str, View<Readable<DynamicObject>>> {
     let kinds = KINDS.into_iter().chain(ROUTER_KINDS);
     let children = kinds.map(|(api_version, kind, plural)| {
         let resource = resource_of(api_version, kind, plural);
@@ -193,11 +208,11 @@ fn child_views(
             apis: scope.apis_of(client, &resource),
             resource,
             config: of_agents.clone(),
-            trim,
+            keep: |_, text| text,
             index: None,
         };
-        let view = view(tasks, watched, refusals, |object: &DynamicObject| {
-            child::cluster_of(&object.metadata)
+        let view = view(tasks, watched, refusals, |object| {
+            child::cluster_of(object.meta())
         });
         (plural, view)
     });
@@ -207,24 +222,31 @@ fn child_views(
 impl Views {
     /// Starts the watches.
     #[must_use]
-    pub fn start(client: &Client, view_config: &ViewConfig) -> Self {
+    pub fn start(client: &Client, view_config: &ViewConfig, metrics: &Metrics) -> Self {
         let changes = &Changes::default();
         let nodes = &Arc::<RwLock<Nodes>>::default();
         let scope = &view_config.scope;
-        let refusals = &Refusals::new(changes.clone());
+        let refusals = &Refusals::new(changes.clone(), metrics.failing_lists.clone());
         let mut tasks = JoinSet::new();
         let agents =
             format!("app.kubernetes.io/name={APP_NAME},app.kubernetes.io/part-of={PART_OF}");
         let everything = watcher::Config::default().timeout(WATCH_SECONDS);
-        let of_agents = everything.clone().labels(&agents);
+        let large = everything.clone().page_size(LARGE_OBJECTS_PER_PAGE);
+        let of_agents = large.clone().labels(&agents);
         let clusters = view(
             &mut tasks,
-            Watched::new(scope, scope.apis(client), everything.clone()),
+            Watched::new(scope, client, large, |parsed, text| {
+                parsed.unwrap_or_else(|| Readable::into_stand_in(text))
+            }),
             refusals,
             cluster_name,
         );
-        let mut of_pods = Watched::new(scope, scope.apis(client), of_agents.clone());
-        of_pods.trim = trim_pod;
+        let config = of_agents.clone().page_size(PODS_PER_PAGE);
+        let mut of_pods = Watched::new(scope, client, config, |parsed, text| {
+            let mut pod = or_stand_in(parsed, text);
+            trim_pod(&mut pod);
+            pod
+        });
         let agent_index = AgentIndex::default();
         let index = agent_index.clone();
         of_pods.index = Some(Arc::new(move |event, store, namespace| {
@@ -238,16 +260,18 @@ impl Views {
         });
         let daemon_sets = view(
             &mut tasks,
-            Watched::new(scope, scope.apis(client), of_agents.clone()),
+            Watched::new(scope, client, of_agents.clone(), |_, text| text),
             refusals,
-            |set: &DaemonSet| child::cluster_of(&set.metadata),
+            |set: &Readable<DaemonSet>| child::cluster_of(set.meta()),
         );
         let children = child_views(&mut tasks, client, scope, &of_agents, refusals);
         let records = Records::default();
-        let apis = scope.apis::<PartialObjectMeta<GossipCell>>(client);
+        let apis = scope.apis::<Readable<PartialObjectMeta<GossipCell>>>(client);
         for (namespace, api) in scope.namespaces().into_iter().zip(apis) {
             let subject = Subject::new("gossipcells", namespace);
-            let stream = refusals.watch(subject, watchers(api, everything.clone()));
+            let config = everything.clone();
+            let start = watchers(api, (), config, reading::metadata, Unreadables::default());
+            let stream = refusals.watch(subject, start);
             tasks.spawn(records.clone().follow(stream, changes.clone()));
         }
         let (settled, are_nodes_settled) = watch::channel(!view_config.nodes);
@@ -257,7 +281,11 @@ impl Views {
                 is_optional: true,
                 ..Subject::new("nodes", None)
             };
-            let stream = refusals.watch(subject, watchers(Api::all(client.clone()), everything));
+            // A stand-in counts as a working node, so that no pod loses slots for it. The mesh
+            // still detects its death.
+            let (api, keep) = (Api::all(client.clone()), or_stand_in::<Node>);
+            let start = watchers(api, (), everything, keep, Unreadables::default());
+            let stream = refusals.watch(subject, start);
             tasks.spawn(nodes::follow(
                 stream,
                 nodes.clone(),
@@ -302,10 +330,41 @@ impl Views {
         self.clusters.get(&ObjectRef::new(name).within(namespace))
     }
 
-    /// The cluster with that UID, unless it is being deleted. Its pods, children and records then
-    /// vanish one by one, and the operator must not try to repair that.
+    /// The cluster with that UID, unless it is unreadable or being deleted.
     #[must_use]
     pub fn live_cluster(&self, id: &ClusterId) -> Option<Arc<GossipCluster>> {
+        self.staying_cluster(id)
+            .filter(|_| self.unreadable_cluster(id).is_none())
+    }
+
+    /// The stand-in of the cluster with that UID, if it is unreadable and not being deleted.
+    #[must_use]
+    pub fn unreadable_cluster(&self, id: &ClusterId) -> Option<(Arc<GossipCluster>, Unreadable)> {
+        let stand_in = self.staying_cluster(id)?;
+        let error = self
+            .clusters
+            .unreadable(|metadata| metadata.uid == stand_in.metadata.uid)?;
+        Some((stand_in, error))
+    }
+
+    /// An agent's pod or a child of the cluster that cannot be read.
+    #[must_use]
+    pub fn unreadable_part(&self, id: &ClusterId) -> Option<Unreadable> {
+        let name = Some(id.namespaced_name());
+        let is_part = |metadata: &ObjectMeta| child::cluster_of(metadata) == name;
+        self.pods
+            .unreadable(is_part)
+            .or_else(|| self.daemon_sets.unreadable(is_part))
+            .or_else(|| {
+                self.children
+                    .values()
+                    .find_map(|view| view.unreadable(is_part))
+            })
+    }
+
+    /// While a cluster is being deleted, its pods, children and records vanish one by one, and the
+    /// operator must not try to repair that.
+    fn staying_cluster(&self, id: &ClusterId) -> Option<Arc<GossipCluster>> {
         self.cluster(&id.namespaced_name()).filter(|cluster| {
             cluster.metadata.deletion_timestamp.is_none()
                 && ClusterId::of(cluster).as_ref() == Some(id)
@@ -331,7 +390,7 @@ impl Views {
     #[must_use]
     pub fn daemon_set(&self, cluster: &ClusterId) -> Option<Arc<DaemonSet>> {
         let reference = ObjectRef::new(&names::agent(&cluster.name)).within(&cluster.namespace);
-        self.daemon_sets.get(&reference)
+        self.daemon_sets.get(&reference)?.read().ok().map(Arc::new)
     }
 
     /// A child as the cache shows it.
@@ -343,7 +402,7 @@ impl Views {
                 view.get(&reference).map(Cached::Other)
             }
             None => {
-                let reference = ObjectRef::<DaemonSet>::new(&child.name).within(namespace);
+                let reference = ObjectRef::new(&child.name).within(namespace);
                 self.daemon_sets.get(&reference).map(Cached::DaemonSet)
             }
         }
@@ -370,7 +429,7 @@ impl Views {
             && *self.are_nodes_settled.borrow()
     }
 
-    fn of_routers(&self) -> impl Iterator<Item = &View<DynamicObject>> {
+    fn of_routers(&self) -> impl Iterator<Item = &View<Readable<DynamicObject>>> {
         ROUTER_KINDS
             .iter()
             .filter_map(|(_, _, plural)| self.children.get(plural))
@@ -399,54 +458,45 @@ impl Views {
 type Index<T> = Arc<dyn Fn(&watcher::Event<T>, &Store<T>, Option<&str>) + Send + Sync>;
 
 /// What is watched, and which part of it is kept.
-struct Watched<T: Resource + 'static>
+struct Watched<K, T: Resource + 'static>
 where
     T::DynamicType: Eq + Hash,
 {
     /// One entry for each of `apis`.
     namespaces: Vec<Option<String>>,
-    apis: Vec<Api<T>>,
+    apis: Vec<Api<Readable<K>>>,
     resource: T::DynamicType,
     config: watcher::Config,
-    trim: fn(&mut T),
+    keep: Keep<K, T>,
     index: Option<Index<T>>,
 }
 
-impl<T: Resource> Watched<T>
+impl<K, T> Watched<K, T>
 where
-    T::DynamicType: Default + Eq + Hash,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+    T: Resource<DynamicType = ()>,
 {
-    fn new(scope: &Scope, apis: Vec<Api<T>>, config: watcher::Config) -> Self {
+    fn new(scope: &Scope, client: &Client, config: watcher::Config, keep: Keep<K, T>) -> Self {
         Self {
             namespaces: scope.namespaces(),
-            apis,
-            resource: T::DynamicType::default(),
+            apis: scope.apis(client),
+            resource: (),
             config,
-            trim,
+            keep,
             index: None,
         }
     }
 }
 
-/// Makes a new watcher of these objects with each call, for [`Refusals::watch`].
-pub(crate) fn watchers<T>(
-    api: Api<T>,
-    config: watcher::Config,
-) -> impl Fn() -> BoxStream<'static, Result<watcher::Event<T>, watcher::Error>>
-where
-    T: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
-{
-    move || watcher(api.clone(), config.clone()).boxed()
-}
-
-fn view<T>(
+fn view<K, T>(
     tasks: &mut JoinSet<()>,
-    watched: Watched<T>,
+    watched: Watched<K, T>,
     refusals: &Refusals,
     cluster: impl Fn(&T) -> Option<Name> + Clone + Send + 'static,
 ) -> View<T>
 where
-    T: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+    K: Resource<DynamicType = T::DynamicType> + DeserializeOwned + 'static,
+    T: Resource + Clone + Debug + Send + Sync + 'static,
     T::DynamicType: Eq + Hash + Clone + Debug + Send + Sync,
 {
     let Watched {
@@ -454,17 +504,22 @@ where
         apis,
         resource,
         config,
-        trim,
+        keep,
         index,
     } = watched;
-    let one = |(namespace, api): (Option<String>, Api<T>)| {
+    let one = |(namespace, api): (Option<String>, Api<Readable<K>>)| {
         let writer = Writer::new(resource.clone());
         let store = writer.as_reader();
         let subject = Subject::new(&T::plural(&resource), namespace.clone());
-        let stream = refusals
-            .watch(subject, watchers(api, config.clone()))
-            .modify(trim)
-            .reflect(writer);
+        let unreadables = Unreadables::default();
+        let start = watchers(
+            api,
+            resource.clone(),
+            config.clone(),
+            keep,
+            unreadables.clone(),
+        );
+        let stream = refusals.watch(subject, start).reflect(writer);
         let (index, indexed, within) = (index.clone(), store.clone(), namespace.clone());
         let stream = stream.inspect(move |event| {
             if let (Some(index), Ok(event)) = (&index, event) {
@@ -487,6 +542,7 @@ where
             namespace,
             store,
             listing,
+            unreadables,
         }
     };
     View {

@@ -25,6 +25,8 @@ groups:
         expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_voters_lost[3m]))
       - record: gossipcluster:slotmesh_cluster_no_router:max
         expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_no_router[3m]))
+      - record: gossipcluster:slotmesh_cluster_unreadable:max
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_unreadable[3m]))
       - record: gossipcluster:slotmesh_cluster_held_slots:max
         expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_held_slots[3m]))
       - record: gossipcluster:slotmesh_cluster_slots_without_replica:max
@@ -100,6 +102,7 @@ groups:
           unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
           unless gossipcluster:slotmesh_cluster_no_router:max == 1
           unless gossipcluster:slotmesh_cluster_held_slots:max > 0
+          unless gossipcluster:slotmesh_cluster_unreadable:max == 1
           unless gossipcluster:slotmesh_cluster_no_pods_selected:recent
           unless gossipcluster:slotmesh_cluster_ready:missing
         for: 2m
@@ -119,6 +122,7 @@ groups:
           unless gossipcluster:slotmesh_cluster_voters_lost:max == 1
           unless gossipcluster:slotmesh_cluster_held_slots:max > 0
           unless gossipcluster:slotmesh_cluster_no_pods_selected:max == 1
+          unless gossipcluster:slotmesh_cluster_unreadable:max == 1
         for: 15m
         labels:
           severity: warning
@@ -213,7 +217,7 @@ groups:
       - alert: SlotMeshClusterStalled
         expr: |
           max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_stalled[3m])) == 1
-          and gossipcluster:slotmesh_cluster_ready:max == 1
+          and (gossipcluster:slotmesh_cluster_ready:max == 1 or gossipcluster:slotmesh_cluster_unreadable:max == 1)
           unless gossipcluster:slotmesh_cluster_frozen:max == 1
           unless on (cluster) increase(slotmesh_operator_record_write_failures_total{cause!~"conflict|tampered"}[5m]) > 0
         for: 15m
@@ -342,6 +346,19 @@ groups:
             agents still answer and agree on deaths, but no agent can join and pods that start get no slots. Other
             alerts about clusters are silent meanwhile.
           runbook_url: docs/runbooks.md#slotmeshnooperatorleads
+
+      - alert: SlotMeshOperatorCannotList
+        # A standby counts too: it could not take over.
+        expr: max by (cluster, namespace, kind) (slotmesh_operator_failing_lists) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: An operator cannot list what it needs.
+          description: >-
+            An operator in {{ $labels.namespace }} has been unable to list or watch {{ $labels.kind }} for 2 minutes. It
+            misses their changes, and after a restart it may serve no cluster.
+          runbook_url: docs/runbooks.md#slotmeshoperatorcannotlist
 
       - alert: SlotMeshNeedlessTakeovers
         # One may follow from a node that paused once.

@@ -7,9 +7,15 @@ use kube::config::Kubeconfig;
 /// The `proxy-url` of the cluster of `context`, or of the current context.
 pub fn named_in(kubeconfig: &Kubeconfig, context: Option<&str>) -> Option<String> {
     let name = context.or(kubeconfig.current_context.as_deref())?;
-    let context = kubeconfig.contexts.iter().find(|it| it.name == name)?;
+    let context = kubeconfig
+        .contexts
+        .iter()
+        .find(|context| context.name == name)?;
     let name = &context.context.as_ref()?.cluster;
-    let cluster = kubeconfig.clusters.iter().find(|it| it.name == *name)?;
+    let cluster = kubeconfig
+        .clusters
+        .iter()
+        .find(|cluster| cluster.name == *name)?;
     let url = cluster.cluster.as_ref()?.proxy_url.clone();
     url.filter(|url| !url.is_empty())
 }

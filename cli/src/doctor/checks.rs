@@ -13,6 +13,7 @@ mod policies;
 mod probes;
 mod routers;
 mod sessions;
+mod specs;
 
 use super::facts::Facts;
 use super::report::{Check, Finding};
@@ -30,6 +31,7 @@ pub fn examine(facts: &Facts) -> Vec<Check> {
         operator::leader(facts),
         operator::permissions(facts),
     ];
+    checks.extend(specs::specs(facts));
     checks.extend(clusters::all(facts));
     checks.extend(placement::placement(facts));
     checks.extend(cpu_limit::cpu_limit(facts));

@@ -11,6 +11,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::ResourceExt;
 use slotmesh_api::pods;
 use slotmesh_api::quantity::thousandths;
+use slotmesh_api::readable::Unreadable;
 use slotmesh_api::{GossipCluster, names};
 
 use super::rbac::Permission;
@@ -38,6 +39,8 @@ pub struct Facts {
     pub releases: Read<Vec<Release>>,
     /// The clusters.
     pub clusters: Read<Vec<GossipCluster>>,
+    /// The clusters that are left out of `clusters`, because they cannot be read.
+    pub unreadable_clusters: Vec<Unreadable>,
     /// If set, the user named this namespace, or may read no other.
     pub only: Option<String>,
     /// The DaemonSets of agents.

@@ -17,14 +17,16 @@ use kube::core::{Request, Selector};
 use kube::{Api, ResourceExt};
 use slotmesh_api::conditions::events;
 use slotmesh_api::pods::is_finished;
+use slotmesh_api::readable::Readable;
 use slotmesh_api::{GROUP, GossipCluster, OwnerProbeType, VERSION, names};
 
 use super::facts::{Agent, BesidePods, Facts, NodeFacts, Read, Release, Routed};
 use super::rbac::{self, Permission};
 use super::settings::setting;
+use crate::clusters::{self, Listed};
 use crate::connection::{Connection, Namespaced};
 use crate::failure::Failure;
-use crate::listing::{list_all, list_within, pages};
+use crate::listing::{list_all, list_within, pages, readable};
 use crate::workloads;
 
 /// SubjectAccessReviews that are sent at once.
@@ -43,7 +45,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         ListParams::default().labels(&format!("app.kubernetes.io/name={}", names::APP_NAME));
     let warnings = ListParams::default().fields("involvedObject.kind=GossipCluster,type=Warning");
     let everything = ListParams::default();
-    let all_nodes = Api::<Node>::all(connection.client.clone());
+    let all_nodes = Api::<Readable<Node>>::all(connection.client.clone());
     let (
         kinds,
         definitions,
@@ -61,9 +63,13 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         clusters(connection),
         list::<DaemonSet, _>(connection, &agents, Some),
         list::<Pod, _>(connection, &agents, Agent::of),
-        pages(connection, &all_nodes, &everything, "", |node| Some(
-            NodeFacts::from(node)
-        )),
+        pages(
+            connection,
+            &all_nodes,
+            &everything,
+            "",
+            readable(connection, |node| Some(NodeFacts::from(node)))
+        ),
         list::<Event, _>(connection, &warnings, Some),
         list::<NetworkPolicy, _>(connection, &everything, Some),
     );
@@ -72,6 +78,17 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         found.retain(|event| event.reason.as_deref() == Some(reason));
         Ok(found)
     };
+    let unreadable_clusters = clusters
+        .iter()
+        .flatten()
+        .filter_map(|listed| listed.error.clone())
+        .collect();
+    let clusters: Read<Vec<GossipCluster>> = clusters.map(|all| {
+        all.into_iter()
+            .filter(|listed| listed.error.is_none())
+            .map(|listed| listed.cluster)
+            .collect()
+    });
     let listed = clusters.as_deref().unwrap_or_default();
     Ok(Facts {
         tcp_probed: with_owners(connection, listed, probes_by_tcp).await,
@@ -85,6 +102,7 @@ pub async fn gather(connection: &Connection) -> Read<Facts> {
         definitions,
         releases,
         clusters,
+        unreadable_clusters,
         only,
         daemon_sets,
         agents,
@@ -165,18 +183,16 @@ async fn definitions(connection: &Connection) -> Read<Vec<CustomResourceDefiniti
 }
 
 /// The clusters, and their namespace if the user named one or may read no other.
-async fn clusters(connection: &Connection) -> (Read<Vec<GossipCluster>>, Option<String>) {
-    let parameters = ListParams::default();
+async fn clusters(connection: &Connection) -> (Read<Vec<Listed>>, Option<String>) {
+    let own = Some(connection.namespace.clone());
     if connection.is_namespace_named {
-        let clusters = list(connection, &parameters, Some).await;
-        return (clusters, Some(connection.namespace.clone()));
+        return (clusters::list(connection, false).await, own);
     }
-    match list_all(connection, &parameters, Some).await {
+    match clusters::list(connection, true).await {
         Ok(clusters) => (Ok(clusters), None),
         Err(failure) => {
-            let clusters = list_within(connection, &connection.namespace, &parameters, Some).await;
-            let clusters = clusters.map_err(|_| failure);
-            (clusters, Some(connection.namespace.clone()))
+            let clusters = clusters::list(connection, false).await;
+            (clusters.map_err(|_| failure), own)
         }
     }
 }

@@ -9,6 +9,7 @@ use kube::{Api, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use slotmesh_api::GossipCluster;
+use slotmesh_api::readable::Readable;
 use slotmesh_planner::{CAPACITY_DEFAULT, some};
 
 use crate::clusters::place;
@@ -76,22 +77,21 @@ impl Target {
         };
         let found = match target.kind {
             Kind::Node => {
-                let nodes: Api<Node> = Api::all(connection.client.clone());
+                let nodes: Api<Readable<Node>> = Api::all(connection.client.clone());
                 let found = nodes.get_opt(&target.name);
                 let found = connection
                     .call("read the nodes", "get nodes", found)
                     .await?;
                 found.map(|node| {
-                    let unschedulable = node.spec.as_ref().and_then(|spec| spec.unschedulable);
-                    target.cordoned = unschedulable == Some(true);
-                    node.metadata
+                    target.cordoned = node.part(&["spec", "unschedulable"]) == Some(true);
+                    node.into_metadata()
                 })
             }
             Kind::Pod { .. } => {
-                let pods = connection.api::<Pod>(false);
+                let pods = connection.api::<Readable<Pod>>(false);
                 let found = pods.get_opt(&target.name);
                 let found = connection.call("read the pods", "get pods", found).await?;
-                found.map(|pod| pod.metadata)
+                found.map(Readable::into_metadata)
             }
         };
         let Some(metadata) = found else {
@@ -158,12 +158,12 @@ impl Target {
             return Ok(BTreeMap::new());
         }
         let namespace = place(cluster).0;
-        let pods: Api<Pod> = Api::namespaced(connection.client.clone(), namespace);
+        let pods: Api<Readable<Pod>> = Api::namespaced(connection.client.clone(), namespace);
         let there = ListParams::default().fields(&format!("spec.nodeName={}", self.name));
         let what = format!("list pods in {namespace}");
         let can_i = format!("list pods -n {namespace}");
         let pods = connection.call(&what, &can_i, pods.list(&there)).await?;
-        let capacity = |pod: &Pod| {
+        let capacity = |pod: &Readable<Pod>| {
             let argument = pod.annotations().get(ANNOTATION_CAPACITY)?;
             Some((
                 pod.name_any(),
@@ -185,13 +185,13 @@ impl Target {
         let patch = json!({"metadata": {"annotations": {ANNOTATION_CAPACITY: value}}});
         match &self.kind {
             Kind::Node => {
-                let nodes: Api<Node> = Api::all(connection.client.clone());
+                let nodes: Api<Readable<Node>> = Api::all(connection.client.clone());
                 self.patch(&nodes, &patch, "patch nodes", connection)
                     .await?;
             }
             Kind::Pod { namespace } => {
                 let can_i = format!("patch pods -n {namespace}");
-                let pods = connection.api::<Pod>(false);
+                let pods = connection.api::<Readable<Pod>>(false);
                 self.patch(&pods, &patch, &can_i, connection).await?;
             }
         }

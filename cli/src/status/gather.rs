@@ -6,11 +6,13 @@ use kube::api::ListParams;
 use kube::core::Selector;
 use kube::{Api, ResourceExt};
 use slotmesh_api::names::{LABEL_CLUSTER_UID, is_agent_or_router};
+use slotmesh_api::readable::Readable;
 use slotmesh_api::{GossipCell, GossipCluster};
 
 use crate::clusters::{self, place};
 use crate::connection::{Connection, Namespaced};
 use crate::failure::Failure;
+use crate::listing::readable;
 use crate::workloads;
 
 use super::operators::Presence;
@@ -113,9 +115,13 @@ async fn list<K: Namespaced>(
     plural: &str,
     parameters: ListParams,
 ) -> Result<Vec<K>, Failure> {
-    let api: Api<K> = Api::namespaced(connection.client.clone(), namespace);
+    let api: Api<Readable<K>> = Api::namespaced(connection.client.clone(), namespace);
     let what = format!("list {plural} in {namespace}");
     let can_i = format!("list {plural} -n {namespace}");
     let listed = connection.call(&what, &can_i, api.list(&parameters));
-    Ok(listed.await?.items)
+    Ok(listed
+        .await?
+        .into_iter()
+        .filter_map(readable(connection, Some))
+        .collect())
 }

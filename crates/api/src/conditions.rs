@@ -44,6 +44,7 @@ pub mod reasons {
     pub const SEVERAL_CELLS: &str = "SeveralCells";
     pub const RELEASE_SKIPPED: &str = "ReleaseSkipped";
     pub const CRD_OUTDATED: &str = "CRDOutdated";
+    pub const UNREADABLE: &str = "Unreadable";
     // Degraded
     pub const MEMBERS_FAILED: &str = "MembersFailed";
     pub const MEMBERS_MISSING: &str = "MembersMissing";

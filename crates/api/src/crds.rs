@@ -17,6 +17,11 @@ const MEANINGFUL_IF_EMPTY: [[&str; 2]; 3] = [
     ["serviceFailover", "selector"],
 ];
 
+/// Far more labels than a selector names.
+const SELECTED_LABELS_MAX: i64 = 1024;
+/// Kubernetes allows no longer label value.
+const LABEL_VALUE_MAX: i64 = 63;
+
 /// Every kind with the file name under `crds/`.
 #[must_use]
 pub fn all() -> Vec<(&'static str, CustomResourceDefinition)> {
@@ -24,7 +29,7 @@ pub fn all() -> Vec<(&'static str, CustomResourceDefinition)> {
         (
             "slotmesh.dev_gossipclusters.yaml",
             as_stored(with_atomic_objects(with_unobserved_status(
-                GossipCluster::crd(),
+                with_bounded_labels(GossipCluster::crd()),
             ))),
         ),
         (
@@ -32,6 +37,30 @@ pub fn all() -> Vec<(&'static str, CustomResourceDefinition)> {
             as_stored(GossipCell::crd()),
         ),
     ]
+}
+
+/// The API server accepts the rule for the label values of `owners.selector` only if it can bound
+/// its cost, and the schema of a `LabelSelector` has no limits.
+fn with_bounded_labels(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
+    for schema in schemas(&mut definition) {
+        let Some(labels) = field(schema, ["spec", "owners", "selector", "matchLabels"]) else {
+            continue;
+        };
+        labels.max_properties = Some(SELECTED_LABELS_MAX);
+        if let Some(JSONSchemaPropsOrBool::Schema(value)) = &mut labels.additional_properties {
+            value.max_length = Some(LABEL_VALUE_MAX);
+        }
+    }
+    definition
+}
+
+fn field(
+    schema: &mut JSONSchemaProps,
+    path: impl IntoIterator<Item = &'static str>,
+) -> Option<&mut JSONSchemaProps> {
+    path.into_iter().try_fold(schema, |object, name| {
+        object.properties.as_mut()?.get_mut(name)
+    })
 }
 
 /// Flux takes an object without a status for healthy. With this default it waits until an operator
@@ -53,11 +82,7 @@ fn with_unobserved_status(mut definition: CustomResourceDefinition) -> CustomRes
 fn with_atomic_objects(mut definition: CustomResourceDefinition) -> CustomResourceDefinition {
     for schema in schemas(&mut definition) {
         for [parent, name] in MEANINGFUL_IF_EMPTY {
-            let mut path = ["spec", parent, name].into_iter();
-            let object = path.try_fold(&mut *schema, |object, field| {
-                object.properties.as_mut()?.get_mut(field)
-            });
-            if let Some(object) = object {
+            if let Some(object) = field(schema, ["spec", parent, name]) {
                 object.x_kubernetes_map_type = Some("atomic".into());
                 for field in object.properties.iter_mut().flat_map(BTreeMap::values_mut) {
                     field.default = None;

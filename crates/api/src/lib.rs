@@ -7,12 +7,14 @@
 
 mod cell;
 mod cluster;
+mod compact;
 pub mod conditions;
 pub mod crds;
 mod event_details;
 pub mod names;
 pub mod pods;
 pub mod quantity;
+pub mod readable;
 
 pub use cell::{
     CellDelaysSuccessors, CellDelegation, CellDirectoryEntry, CellDisk, CellDisks, CellFolder,
@@ -34,6 +36,7 @@ pub use cluster::{
     RouterServiceSpec, RouterSpec, RouterStatus, SameSite, SecretKeyRef, ServiceFailoverSpec,
     UpdateSpec, UpdateType, ValkeySpec, ValkeyTlsSpec, WAITING_PODS_MAX, WaitingPod, WaitingSlots,
 };
+pub use compact::Compact;
 pub use event_details::EventDetails;
 
 /// API group of every kind.

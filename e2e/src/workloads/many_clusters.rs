@@ -60,16 +60,15 @@ pub async fn apply_workload(test_cluster: &TestCluster, members: i32) -> Result<
     test_cluster.wait_ready(NAME, members).await.map(drop)
 }
 
-/// Deletes a pod of the workload that owns slots. Returns the seconds from the API server's answer
-/// until every agent names another owner.
+/// Waits until every pod of the workload owns slots, and returns the owner of `key`.
 ///
 /// # Errors
 /// When the deadline passes.
-pub async fn delete_an_owner(test_cluster: &TestCluster) -> Result<f64> {
+pub async fn an_owner(test_cluster: &TestCluster) -> Result<rooms::Pod> {
     let client = test_cluster.plane.client();
     let agents = test_cluster.agents(NAME).await?;
     let asked = agents.first().context("the cluster has no agent")?;
-    let victim = wait::until("every pod to own slots", DEADLINE, async || {
+    wait::until("every pod to own slots", DEADLINE, async || {
         let mut pods = rooms::labelled(&client, &format!("app={NAME}"), PORT).await?;
         let record = Record::whole(test_cluster, NAME).await?;
         pods.retain(|pod| pod.ready && record.owned_by(&pod.uid) > 0);
@@ -77,8 +76,18 @@ pub async fn delete_an_owner(test_cluster: &TestCluster) -> Result<f64> {
         let owner = rooms::locate(asked, "key").await?.owner;
         Ok(pods.into_iter().find(|pod| pod.uid == owner.uid))
     })
-    .await?;
-    let pods: Api<Pod> = Api::namespaced(client, NAMESPACE);
+    .await
+}
+
+/// Deletes a pod of the workload that owns slots. Returns the seconds from the API server's answer
+/// until every agent names another owner.
+///
+/// # Errors
+/// When the deadline passes.
+pub async fn delete_an_owner(test_cluster: &TestCluster) -> Result<f64> {
+    let victim = an_owner(test_cluster).await?;
+    let agents = test_cluster.agents(NAME).await?;
+    let pods: Api<Pod> = Api::namespaced(test_cluster.plane.client(), NAMESPACE);
     let grace = |seconds| DeleteParams::default().grace_period(seconds);
     pods.delete(&victim.name, &grace(600)).await?;
     let (_, seconds) = rooms::replaced(&agents, "key", &victim, Instant::now()).await?;

@@ -15,7 +15,7 @@ const STATUS: &str = "status";
 /// Name of the cluster whose ownership is to be changed.
 const LEASES: &str = "leases";
 
-fn cluster(name: &str, spec: Value) -> Value {
+pub fn cluster(name: &str, spec: Value) -> Value {
     json!({
         "apiVersion": "slotmesh.dev/v1alpha1", "kind": "GossipCluster",
         "metadata": {"name": name, "namespace": NAMESPACE}, "spec": spec,

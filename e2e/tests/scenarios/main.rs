@@ -76,6 +76,7 @@ mod router_visitors;
 mod runner;
 mod scale;
 mod sessions_cells;
+mod sessions_evicted;
 mod slow_api;
 mod split;
 mod split_killed;
@@ -83,6 +84,7 @@ mod store_restored;
 mod two_clusters;
 mod two_leaders;
 mod unauthorized;
+mod unreadable;
 mod upgrade;
 mod valkey;
 
@@ -223,6 +225,8 @@ const QUIET: &[Scenario] = &[
     ("valkey_chart_hostnames", "with hostnames, upgrades of the Valkey chart stop one server at a time, also from 0.7.0", |s| Box::pin(valkey::store::chart::hostnames(s))),
     ("valkey_frozen", "a frozen Valkey primary is replaced, a stale replica never wins; a second database and functions in a move", |s| Box::pin(valkey::store::frozen::run(s))),
     ("router_sessions", "no session is reset by a scale-out, a scale-in, a new leader, new routers or a crashed one", |s| Box::pin(router_sessions::run(s))),
+    ("sessions_evicted", "an autoscaler evicts an agent and then its pod: no session is reset", |s| Box::pin(sessions_evicted::run(s))),
+    ("unreadable", "objects that cannot be parsed stall only their own clusters, also after a restart", |s| Box::pin(unreadable::run(s))),
     ("reconcile_killed", "operators are killed at each step in which a cluster is made", |s| Box::pin(reconcile_killed::run(s))),
     ("pods_refused", "pods that cannot be made or started: the cause is named, by quota, class, image, node", |s| Box::pin(pods_refused::run(s))),
     ("other_release", "a second release: refused, passive, and with namespaces of its own", |s| Box::pin(other_release::run(s))),
@@ -501,7 +505,8 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             "across_cells" | "nodes_lost" | "monitoring" | "rooms" | "rooms_clients"
             | "router_objects" | "exclusive" | "slow_api" | "hung_webhook" | "router_readiness"
             | "router_sessions" | "sessions_cells" | "groups" | "key_rotation" | "from_routers"
-            | "applied_again" | "old_leases" | "router_visitors",
+            | "applied_again" | "old_leases" | "router_visitors" | "sessions_evicted"
+            | "unreadable",
             _,
         ) if programs::python().is_none() => Some("its pods run Python, and python3 is missing"),
         (name, _) if FROM_NPM.contains(&name) && routed::images().len() < 2 => {

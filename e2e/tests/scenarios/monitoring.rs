@@ -51,7 +51,13 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let no_records = "SlotMeshRecordsNotWritten";
     forbid_records(test_cluster).await?;
     scale(test_cluster, rooms::PODS + 1).await?;
-    alerts_are_active(&prometheus, &[no_records]).await?;
+    let cannot_list = "SlotMeshOperatorCannotList";
+    alerts_are_active(&prometheus, &[cannot_list, no_records]).await?;
+    let firing = format!("ALERTS{{alertname='{cannot_list}', alertstate='firing'}}");
+    wait::slowly_until("the alert to fire", DEADLINE * 3, async || {
+        Ok(prometheus.query(&firing).await?.pop())
+    })
+    .await?;
     let give_back = ["upgrade", "--force-conflicts"];
     test_cluster.release(&give_back, CHART).await?;
 

@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use slotmesh_e2e::cluster::node::Nodes;
 use slotmesh_e2e::cluster::test_cluster::{NAMESPACE, TestCluster};
@@ -53,6 +53,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
     a_spec_that_is_never_taken(test_cluster).await?;
     one_node_is_full(test_cluster, &nodes).await?;
+    a_full_node_stops_a_rollout(test_cluster, &nodes).await?;
     a_roll_out_is_stuck(test_cluster).await?;
     capacities(test_cluster, &nodes).await?;
     delete_cluster(test_cluster, CLUSTER).await?;
@@ -139,9 +140,9 @@ async fn is_ready(test_cluster: &TestCluster, what: &str) -> Result<()> {
 }
 
 async fn a_spec_that_is_never_taken(test_cluster: &TestCluster) -> Result<()> {
-    let lower = json!({"agent": {"tolerations": [{"key": "a", "effect": "noschedule"}]}});
-    test_cluster.apply_cluster(CLUSTER, &lower).await?;
-    let words = ["tolerations[0].effect", "edit gossip refused"];
+    let spaced = json!({"agent": {"tolerations": [{"key": "a b", "effect": "NoSchedule"}]}});
+    test_cluster.apply_cluster(CLUSTER, &spaced).await?;
+    let words = ["tolerations[0].key", "edit gossip refused"];
     let message = says(test_cluster, "Stalled", "InvalidSpec", &words).await?;
     println!("  {message}");
     expect::condition(test_cluster, CLUSTER, "Reconciling", "AsExpected").await?;
@@ -151,9 +152,9 @@ async fn a_spec_that_is_never_taken(test_cluster: &TestCluster) -> Result<()> {
     delete_cluster(test_cluster, CLUSTER).await
 }
 
-/// Another pod takes all of one node: the agents on the other nodes serve every slot.
-async fn one_node_is_full(test_cluster: &TestCluster, nodes: &Nodes) -> Result<()> {
-    let all = json!({"requests": {"cpu": "64"}});
+/// Puts a pod on the last node, which has 64 cores.
+async fn take_cpu(test_cluster: &TestCluster, nodes: &Nodes, cpu: &str) -> Result<()> {
+    let all = json!({"requests": {"cpu": cpu}});
     let container = json!({"name": "all", "image": "none", "resources": all});
     let full = nodes.names().last();
     let pod = json!({
@@ -168,7 +169,34 @@ async fn one_node_is_full(test_cluster: &TestCluster, nodes: &Nodes) -> Result<(
     test_cluster
         .plane
         .kubectl_with_input(&create, &pod.to_string())
-        .await?;
+        .await
+        .map(drop)
+}
+
+/// The node has room for one agent, but not for two. The command in the status continues.
+async fn a_full_node_stops_a_rollout(test_cluster: &TestCluster, nodes: &Nodes) -> Result<()> {
+    take_cpu(test_cluster, nodes, "63970m").await?;
+    let changed = json!({"agent": {"podOverrides": {"metadata": {"labels": {"new": "yes"}}}}});
+    test_cluster.apply_cluster(CLUSTER, &changed).await?;
+    let full = nodes.names().last().context("no node")?;
+    let words = [full, "Insufficient cpu", "delete pod"];
+    let message = says(test_cluster, "Reconciling", "RollingOut", &words).await?;
+    println!("  {message}");
+    let (_, command) = message
+        .split_once("continue with: kubectl ")
+        .context("no command")?;
+    let (command, _) = command.split_once(". ").context("no effect")?;
+    let command = Vec::from_iter(command.split(' '));
+    test_cluster.plane.kubectl(&command).await?;
+    expect::condition(test_cluster, CLUSTER, "Reconciling", "AsExpected").await?;
+    let delete = ["delete", "pod", "takes-all", "-n", NAMESPACE];
+    test_cluster.plane.kubectl(&delete).await?;
+    is_ready(test_cluster, "the rollout is complete").await
+}
+
+/// Another pod takes all of one node: the agents on the other nodes serve every slot.
+async fn one_node_is_full(test_cluster: &TestCluster, nodes: &Nodes) -> Result<()> {
+    take_cpu(test_cluster, nodes, "64").await?;
     test_cluster.apply_cluster(CLUSTER, &json!({})).await?;
     test_cluster
         .wait_ready(CLUSTER, i32::from(NODES) - 1)

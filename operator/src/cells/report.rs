@@ -141,6 +141,7 @@ impl Reporter {
         let reason = match failure {
             RecordFailure::Forbidden(_) => Some(reasons::FORBIDDEN_BY_RBAC),
             RecordFailure::UnknownFields(_) => Some(reasons::CRD_OUTDATED),
+            RecordFailure::Unreadable(_) => Some(reasons::UNREADABLE),
             _ => None,
         };
         if let Some(reason) = reason {
@@ -149,6 +150,15 @@ impl Reporter {
         }
         if !matches!(failure, RecordFailure::Conflict(_)) {
             self.refused(failure.to_string());
+        }
+    }
+
+    /// The records were listed, so none is unreadable.
+    pub(super) fn listed(&mut self) {
+        let refusal = self.refusal.as_ref();
+        if refusal.is_some_and(|refusal| refusal.reason == reasons::UNREADABLE) {
+            self.unrecorded = None;
+            self.set_refusal(None);
         }
     }
 

@@ -58,7 +58,9 @@ impl<K: Kubernetes> Store<K> {
     fn count(&self, failure: &RecordFailure) {
         let cause = match failure {
             RecordFailure::Tampered(_) => "tampered",
-            RecordFailure::Invalid(_) | RecordFailure::UnknownFields(_) => "invalid",
+            RecordFailure::Invalid(_)
+            | RecordFailure::UnknownFields(_)
+            | RecordFailure::Unreadable(_) => "invalid",
             RecordFailure::Conflict(_) => "conflict",
             RecordFailure::Forbidden(_) => "forbidden",
             RecordFailure::Unavailable(_) => "unavailable",

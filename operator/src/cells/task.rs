@@ -225,6 +225,9 @@ impl<K: Kubernetes> DriverTask<K> {
             tracing::warn!(cluster = %self.cluster, %failure, "the records were not read");
             self.reporter.refused_by_api(failure);
         });
+        if records.is_ok() {
+            self.reporter.listed();
+        }
         self.driver.listed(clock::now(), records.ok());
     }
 

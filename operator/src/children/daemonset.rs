@@ -44,7 +44,7 @@ pub fn agents(parent: &Parent<'_>) -> Result<Child, PodOverridesError> {
         valkey::add(&mut template, valkey);
     }
     if let Some(overrides) = &parent.agent.pod_overrides {
-        template = overrides::merge(template, overrides)?;
+        template = overrides::merge(template, &overrides.expand())?;
     }
     if stays_for_servers(parent) {
         valkey::add_handover_time(&mut template);

@@ -5,6 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, KeyInit, Mac};
 use serde_json::{Value, json};
 use sha2::Sha256;
+use slotmesh_api::Compact;
 use slotmesh_api::{
     KeepSlotsInUseSpec, OwnerProtocol, RouterCookieSpec, RouterKey, RouterSpec, names,
 };
@@ -178,7 +179,7 @@ fn deployment(
     });
     add_load_token(&mut template, parent);
     if let Some(overrides) = &router.pod_overrides {
-        template = overrides::merge(template, overrides)?;
+        template = overrides::merge(template, &overrides.expand())?;
     }
     platforms::add_router_defaults(&mut template);
     Ok(json!({
@@ -200,8 +201,10 @@ fn keep_streams_seconds(router: &RouterSpec, keeps_slots: bool) -> i64 {
         None if keeps_slots => KEEP_STREAMS_SECONDS_WITH_SESSIONS,
         None => KEEP_STREAMS_SECONDS_MIN,
     };
-    let overrides = router.pod_overrides.as_ref();
-    let grace = overrides.and_then(|pod| pod.pointer("/spec/terminationGracePeriodSeconds"));
+    let overrides = router.pod_overrides.as_ref().map(Compact::expand);
+    let grace = overrides
+        .as_ref()
+        .and_then(|pod| pod.pointer("/spec/terminationGracePeriodSeconds"));
     let possible = grace.and_then(Value::as_i64).unwrap_or(i64::MAX);
     wanted
         .min(possible.saturating_sub(EXIT_SECONDS))

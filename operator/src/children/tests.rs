@@ -312,7 +312,7 @@ fn overrides_cannot_change_what_the_template_sets() {
     overrides.extend(volumes.iter().map(|v| json!({"spec": {"volumes": [v]}})));
     for overrides in overrides {
         let agent = AgentSpec {
-            pod_overrides: Some(overrides.clone()),
+            pod_overrides: Some((&overrides).into()),
             ..AgentSpec::default()
         };
         let found = children_of(&agent);

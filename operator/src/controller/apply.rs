@@ -7,7 +7,7 @@ pub mod object;
 use std::time::{Duration, Instant};
 
 use kube::Resource;
-use serde_json::Value;
+use slotmesh_api::Compact;
 use slotmesh_api::GossipCluster;
 use slotmesh_api::conditions::reasons;
 
@@ -38,7 +38,7 @@ pub(super) struct Applied {
 }
 
 impl Applied {
-    fn failed(error: Error) -> Self {
+    pub(super) fn failed(error: Error) -> Self {
         Self {
             error: Some(error),
             ..Self::default()
@@ -223,7 +223,7 @@ async fn apply_all(
     cluster: &GossipCluster,
     id: &ClusterId,
     desired: &[Child],
-    overrides: Option<&Value>,
+    overrides: Option<&Compact>,
     memory: &mut Memory,
 ) -> Applied {
     let mut applied = Applied::default();
@@ -300,7 +300,7 @@ async fn apply_one(
         // Only the cache was behind.
         return Ok(());
     } else {
-        let stored = target.apply(live, memory.ours(child)).await?;
+        let stored = target.apply(live, memory.ours(child).as_ref()).await?;
         memory.corrected(child, &stored, Instant::now());
     }
     let cause = drift.as_deref().unwrap_or("spec");

@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use kube::Api;
+use kube::api::PartialObjectMeta;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 use slotmesh_api::names;
+use slotmesh_api::readable::Readable;
 
 use crate::call;
 use crate::context::Context;
@@ -48,7 +50,8 @@ impl Retry {
 }
 
 async fn annotate(context: &Context, id: &ClusterId) {
-    let sets: Api<DaemonSet> = Api::namespaced(context.client.clone(), &id.namespace);
+    let sets: Api<Readable<PartialObjectMeta<DaemonSet>>> =
+        Api::namespaced(context.client.clone(), &id.namespace);
     let time = format!("{:.0}", jiff::Timestamp::now());
     let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: time}}}));
     let parameters = PatchParams {
@@ -56,7 +59,7 @@ async fn annotate(context: &Context, id: &ClusterId) {
         ..PatchParams::default()
     };
     let name = names::agent(&id.name);
-    let call = sets.patch_metadata(&name, &parameters, &patch);
+    let call = sets.patch(&name, &parameters, &patch);
     if let Err(error) = call::write(&context.tenure, call).await {
         tracing::warn!(cluster = %id, %error, "the DaemonSet was not asked to create its pods again");
     }

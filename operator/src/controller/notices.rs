@@ -50,6 +50,20 @@ pub(super) async fn publish(
     }
 }
 
+/// For a reconcile that has found nothing but this error.
+pub(super) async fn failed(
+    context: &Context,
+    cluster: &GossipCluster,
+    id: &ClusterId,
+    error: &Error,
+    memory: &mut Memory,
+) {
+    if let Some(event) = new_error(id, Some(error), memory) {
+        let about = cluster.object_ref(&());
+        context.recorder.publish(&event, &about).await;
+    }
+}
+
 pub(super) async fn keys_restored(
     context: &Context,
     cluster: &GossipCluster,

@@ -14,6 +14,7 @@ mod ready;
 mod replicas;
 mod routers;
 mod slots_in_use;
+pub(super) mod unreadable;
 pub mod versions;
 mod write;
 

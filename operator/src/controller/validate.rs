@@ -4,7 +4,9 @@
 use k8s_openapi::api::apps::v1::DaemonSet;
 use serde::Deserialize;
 use serde_json::Value;
+use slotmesh_api::Compact;
 use slotmesh_api::conditions::reasons;
+use slotmesh_api::readable::Unreadable;
 
 use crate::call::CallError;
 use crate::children::{Child, PodOverridesError};
@@ -53,7 +55,7 @@ pub(super) fn classify(
     id: &ClusterId,
     error: &ApplyError,
     child: &Child,
-    overrides: Option<&Value>,
+    overrides: Option<&Compact>,
 ) -> Error {
     let (kind, name) = (child.kind, &child.name);
     match error {
@@ -82,13 +84,21 @@ pub(super) fn classify(
         ApplyError::Call(CallError::Refused(status)) if matches!(status.code, 400 | 422) => {
             let complaint = &status.message;
             let overrides = overrides.filter(|_| child.is_daemon_set() || child.is_deployment());
-            let reason = match overrides.filter(|overrides| may_have_set(overrides, complaint)) {
-                Some(_) => reasons::INVALID_POD_OVERRIDES,
-                None => reasons::INVALID_SPEC,
-            };
+            let reason =
+                match overrides.filter(|overrides| may_have_set(&overrides.expand(), complaint)) {
+                    Some(_) => reasons::INVALID_POD_OVERRIDES,
+                    None => reasons::INVALID_SPEC,
+                };
             let mistake = format!("the API server rejected {kind} {name}: {complaint}");
             Error::in_spec(reason, id, &mistake)
         }
+        // An apply reads the managed fields, which the views drop.
+        ApplyError::Call(CallError::Unreadable(cause)) => Error::from(&Unreadable {
+            kind: kind.to_owned(),
+            namespace: Some(id.namespace.clone()),
+            name: name.clone(),
+            cause: format!("metadata.managedFields: {cause}"),
+        }),
         ApplyError::Call(error) => {
             Error::Transient(format!("{kind} {name} was not applied: {error}"))
         }

@@ -10,14 +10,13 @@ use kube::core::Selector;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
+use slotmesh_api::readable::Readable;
 use slotmesh_map::identity::Uid;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::marks::ReadyPod;
-use crate::views::WATCH_SECONDS;
-
-/// Pods of one answer to a listing. These are in memory whole.
-const PAGE_SIZE: u32 = 200;
+use crate::views::reading::{Unreadables, or_stand_in, watchers};
+use crate::views::{PODS_PER_PAGE, WATCH_SECONDS};
 
 type ByUid = HashMap<Uid, Arc<ReadyPod>>;
 
@@ -30,12 +29,14 @@ pub(super) struct ReadyPods {
 }
 
 impl ReadyPods {
-    pub(super) fn start(api: Api<Pod>, selector: &Selector) -> Self {
+    pub(super) fn start(api: Api<Readable<Pod>>, selector: &Selector) -> Self {
         let config = watcher::Config::default().timeout(WATCH_SECONDS);
-        let config = config.page_size(PAGE_SIZE).labels_from(selector);
+        let config = config.page_size(PODS_PER_PAGE).labels_from(selector);
         let pods = Arc::new(Mutex::default());
         let (shown, mut listed) = (pods.clone(), ByUid::new());
-        let events = watcher(api, config).default_backoff();
+        // A stand-in is not Ready, so an unreadable pod is left to Kubernetes.
+        let events =
+            watchers(api, (), config, or_stand_in, Unreadables::default())().default_backoff();
         let follow = events.for_each(move |event| {
             match event {
                 Ok(event) => apply(event, &mut shown.lock(), &mut listed),

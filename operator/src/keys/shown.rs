@@ -12,7 +12,8 @@ use parking_lot::RwLock;
 
 use crate::changes::{Changes, Name};
 use crate::keys::sweep;
-use crate::views::{Subject, Views, WATCH_SECONDS, watchers};
+use crate::views::reading::{Unreadables, metadata, watchers};
+use crate::views::{Subject, Views, WATCH_SECONDS};
 
 use super::{KeyStore, selector};
 
@@ -103,7 +104,13 @@ impl KeyStore {
         let config = watcher::Config::default()
             .timeout(WATCH_SECONDS)
             .labels(&selector());
-        let start = watchers(self.watched.clone(), config);
+        let start = watchers(
+            self.watched.clone(),
+            (),
+            config,
+            metadata,
+            Unreadables::default(),
+        );
         let stream = views.refusals.watch(Subject::new("secrets", None), start);
         self.shown.follow(stream, &views.changes).await;
     }

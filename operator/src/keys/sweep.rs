@@ -11,6 +11,7 @@ use kube::api::PartialObjectMeta;
 use kube::{Api, Client, ResourceExt};
 use slotmesh_api::GossipCluster;
 use slotmesh_api::names::{LABEL_CLUSTER, LABEL_CLUSTER_UID};
+use slotmesh_api::readable::Readable;
 use tokio::time::MissedTickBehavior;
 
 use crate::call;
@@ -81,8 +82,9 @@ pub(crate) fn cluster_of(secret: &PartialObjectMeta<Secret>) -> Option<ClusterId
 
 /// Whether the API server confirms that the cluster no longer exists.
 pub(crate) async fn is_gone(client: &Client, cluster: &ClusterId) -> bool {
-    let clusters: Api<GossipCluster> = Api::namespaced(client.clone(), &cluster.namespace);
-    match call::with_timeout(clusters.get_metadata_opt(&cluster.name)).await {
+    let clusters: Api<Readable<PartialObjectMeta<GossipCluster>>> =
+        Api::namespaced(client.clone(), &cluster.namespace);
+    match call::with_timeout(clusters.get_opt(&cluster.name)).await {
         Ok(found) => found.and_then(|found| found.uid()) != Some(cluster.uid.to_string()),
         Err(error) => {
             tracing::debug!(%cluster, %error, "could not find out whether the cluster exists");

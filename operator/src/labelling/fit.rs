@@ -1,15 +1,16 @@
 //! Whether the DaemonSet controller would put an agent on a node, if the node had the label.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
-    NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration,
+    NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration,
 };
 use slotmesh_api::names::AGENT_LABEL_PREFIX;
 use slotmesh_planner::Inventory;
 
-use crate::inventory::tolerates;
+use crate::inventory::{TAINTS_OF_REMOVAL, tolerates};
 use crate::views::{NodeLabels, NodeTraits};
 
 use super::room::Requests;
@@ -57,9 +58,29 @@ pub fn ends_all_agents(next: &DaemonSet, running: &DaemonSet, nodes: &NodeLabels
     !fits_a_node(next) && fits_a_node(running)
 }
 
-/// The nodes of selected pods on which a DaemonSet runs no agent on purpose.
+/// Whether a taint means that a node is being emptied: an autoscaler has set it, or it came after
+/// the selected pods there, which do not tolerate it either. They still serve until they are
+/// evicted, and a disruption budget can delay that long after their agent has gone.
 #[must_use]
-pub fn ruled_out(set: &DaemonSet, nodes: &NodeLabels, inventory: &Inventory) -> BTreeSet<String> {
+pub fn empties_node(taint: &Taint, node: &str, selected: &[Arc<Pod>]) -> bool {
+    TAINTS_OF_REMOVAL.contains(&taint.key.as_str())
+        || !selected
+            .iter()
+            .filter_map(|pod| pod.spec.as_ref())
+            .filter(|pod| pod.node_name.as_deref() == Some(node))
+            .flat_map(|pod| pod.tolerations.iter().flatten())
+            .any(|toleration| tolerates(toleration, taint))
+}
+
+/// The nodes of selected pods on which a DaemonSet runs no agent on purpose. `is_ignored` gets the
+/// name of a node and one of its taints.
+#[must_use]
+pub fn ruled_out(
+    set: &DaemonSet,
+    nodes: &NodeLabels,
+    inventory: &Inventory,
+    is_ignored: impl Fn(&str, &Taint) -> bool,
+) -> BTreeSet<String> {
     let Some(constraints) = Constraints::of(set) else {
         return BTreeSet::new();
     };
@@ -72,7 +93,7 @@ pub fn ruled_out(set: &DaemonSet, nodes: &NodeLabels, inventory: &Inventory) -> 
     let with_agent: BTreeSet<&str> = agents.map(|agent| agent.node.as_str()).collect();
     let has_unbound_agent = with_agent.contains("");
     let is_ruled_out = |name: &&String| match nodes.nodes.get(*name) {
-        Some(node) => !constraints.allow(node),
+        Some(node) => !constraints.allow_apart_from(node, |taint| is_ignored(name, taint)),
         None if nodes.is_listed => false,
         None => lacks_no_pod && !has_unbound_agent && !with_agent.contains(name.as_str()),
     };
@@ -110,6 +131,10 @@ impl Constraints {
 
     #[must_use]
     pub fn allow(&self, node: &NodeTraits) -> bool {
+        self.allow_apart_from(node, |_| false)
+    }
+
+    fn allow_apart_from(&self, node: &NodeTraits, is_ignored: impl Fn(&Taint) -> bool) -> bool {
         let has_label = |(key, value)| node.labels.get(key) == Some(value);
         let matches = |term: &NodeSelectorTerm| {
             let mut requirements = term.match_expressions.iter().flatten();
@@ -120,6 +145,7 @@ impl Constraints {
             taint.effect == "PreferNoSchedule"
                 || ALWAYS_TOLERATED.contains(&taint.key.as_str())
                 || tolerations.any(|toleration| tolerates(toleration, taint))
+                || is_ignored(taint)
         };
         self.labels.iter().all(has_label)
             && (self.terms.is_empty() || self.terms.iter().any(matches))
@@ -186,6 +212,22 @@ mod tests {
                 taints: from_value(taints).unwrap(),
             };
             assert_eq!(constraints.allow(&node), fits, "{node:?}");
+        }
+    }
+
+    #[test]
+    fn a_taint_empties_a_node_unless_its_pods_were_put_there_despite_it() {
+        for (key, node, tolerated, empties) in [
+            ("maintenance", "a", "gpu", true),
+            ("gpu", "a", "gpu", false),
+            ("gpu", "b", "gpu", true),
+            (TAINTS_OF_REMOVAL[0], "a", "", true),
+        ] {
+            let taint = from_value(json!({"key": key, "effect": "NoSchedule"})).unwrap();
+            let tolerations = json!([{"key": tolerated, "operator": "Exists"}]);
+            let pod = json!({"spec": {"nodeName": "a", "tolerations": tolerations}});
+            let pods = [Arc::new(from_value(pod).unwrap())];
+            assert_eq!(empties_node(&taint, node, &pods), empties, "{key} {node}");
         }
     }
 
@@ -261,7 +303,9 @@ mod tests {
             (1, &[], &[]),
             (2, &[], &["batch", "web"]),
         ] {
-            let found = ruled_out(&of_pool("web", pods), &nodes(known), &inventory);
+            let found = ruled_out(&of_pool("web", pods), &nodes(known), &inventory, |_, _| {
+                false
+            });
             assert_eq!(Vec::from_iter(found), expected, "{pods} pods on {known:?}");
         }
     }

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec};
 use kube::api::ListParams;
 use kube::{Api, Client};
 use slotmesh_api::quantity::thousandths;
+use slotmesh_api::readable::Readable;
 
 use crate::call;
 
@@ -40,13 +41,11 @@ impl Requests {
         requests
     }
 
-    fn fit(&self, node: &Node, pods: &[Pod]) -> bool {
+    fn fit(&self, node: &Node, others: &[Self]) -> bool {
         let allocatable = node
             .status
             .as_ref()
             .and_then(|status| status.allocatable.as_ref());
-        let others = pods.iter().filter_map(|pod| pod.spec.as_ref());
-        let others: Vec<Self> = others.map(Self::of).collect();
         self.0.iter().all(|(resource, wanted)| {
             let taken: f64 = others.iter().filter_map(|pod| pod.0.get(resource)).sum();
             let has = allocatable.and_then(|all| all.get(resource));
@@ -61,12 +60,16 @@ pub async fn is_full(client: &Client, node: &str, agent: &Requests) -> bool {
     // With a version, the API server answers from its cache, which has an index of nodes.
     let parameters = ListParams::default().fields(&fields).match_any();
     let (nodes, pods) = (
-        Api::<Node>::all(client.clone()),
-        Api::<Pod>::all(client.clone()),
+        Api::<Readable<Node>>::all(client.clone()),
+        Api::<Readable<Pod>>::all(client.clone()),
     );
     let both = async { tokio::try_join!(nodes.get(node), pods.list(&parameters)) };
     match call::with_timeout(both).await {
-        Ok((node, pods)) => !agent.fit(&node, &pods.items),
+        Ok((node, pods)) => {
+            let taken = pods.iter().filter_map(|pod| pod.part(&["spec"]));
+            let taken = Vec::from_iter(taken.map(|pod| Requests::of(&pod)));
+            node.read().is_ok_and(|node| !agent.fit(&node, &taken))
+        }
         Err(error) => {
             tracing::debug!(node, %error, "whether the node is full is unknown");
             false
@@ -111,7 +114,7 @@ mod tests {
             (json!({"example.com/gpu": "8"}), 2, true),
             (json!({}), 3, false),
         ] {
-            let pods = vec![pod(requests.clone()); count];
+            let pods = vec![Requests::of(&pod(requests.clone()).spec.unwrap()); count];
             assert_eq!(agent.fit(&node, &pods), fits, "{count} x {requests}");
         }
     }

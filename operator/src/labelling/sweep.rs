@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kube::Resource;
 use slotmesh_map::identity::Uid;
 use tokio::sync::watch;
 
@@ -40,7 +41,7 @@ fn orphans(context: &Context, nodes: &NodeLabels) -> BTreeSet<AgentLabel> {
     let clusters = clusters.filter_map(|cluster| Some(ClusterId::of(&cluster)?.uid));
     // After `kubectl delete --cascade=orphan`, the agents are to go on.
     let sets = views.daemon_sets.state().into_iter();
-    let sets = sets.filter_map(|set| cluster_uid(&set.metadata));
+    let sets = sets.filter_map(|set| cluster_uid(set.meta()));
     let existing: BTreeSet<Uid> = clusters.chain(sets).collect();
     let labels = nodes.labelled.keys();
     // A namespace that this operator does not serve is never listed.

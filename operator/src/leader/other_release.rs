@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::api::coordination::v1::Lease;
-use kube::api::{ListParams, ObjectMeta, PostParams};
+use kube::api::{ListParams, ObjectMeta, PartialObjectMeta, PostParams};
 use kube::core::Status;
 use kube::{Api, Client, ResourceExt};
+use slotmesh_api::readable::{LARGE_OBJECTS_PER_PAGE, Readable};
 use slotmesh_api::{
     CellMode, CellProtocol, ClusterReference, GossipCell, GossipCellSpec, GossipCluster,
 };
@@ -105,14 +106,16 @@ async fn other(client: &Client, newcomer: Newcomer<'_>) -> Result<Option<Refusal
 /// clusters. Another release may be limited to a few namespaces, and must not lose its clusters
 /// there.
 async fn with_clusters(client: &Client, own_namespace: &str) -> Result<BTreeSet<String>, NoAnswer> {
-    let clusters: Api<GossipCluster> = Api::all(client.clone());
-    let parameters = ListParams::default();
-    let listed = answered(clusters.list_metadata(&parameters)).await?;
-    let listed = listed.map(|list| list.items);
-    let clusters = listed.unwrap_or_default().into_iter();
-    let mut namespaces: BTreeSet<String> =
-        clusters.filter_map(|cluster| cluster.namespace()).collect();
-    namespaces.insert(own_namespace.to_owned());
+    let clusters: Api<Readable<PartialObjectMeta<GossipCluster>>> = Api::all(client.clone());
+    let mut parameters = ListParams::default().limit(LARGE_OBJECTS_PER_PAGE);
+    let mut namespaces = BTreeSet::from([own_namespace.to_owned()]);
+    while let Ok(page) = answered(clusters.list(&parameters)).await? {
+        namespaces.extend(page.iter().filter_map(ResourceExt::namespace));
+        match page.metadata.continue_.filter(|token| !token.is_empty()) {
+            Some(token) => parameters = parameters.continue_token(&token),
+            None => break,
+        }
+    }
     Ok(namespaces)
 }
 

@@ -55,7 +55,7 @@ impl Shown<'_> {
     }
 }
 
-const GAUGES: [Gauge; 21] = [
+const GAUGES: [Gauge; 22] = [
     (
         "slotmesh_cluster_ready",
         "1 while every slot has a live owner and, with spec.router, a router is available \
@@ -76,6 +76,16 @@ const GAUGES: [Gauge; 21] = [
         "slotmesh_cluster_stalled",
         "1 while the operator needs manual intervention (condition Stalled).",
         |cluster| cluster.is_true(types::STALLED),
+    ),
+    (
+        "slotmesh_cluster_unreadable",
+        "1 while the GossipCluster cannot be read, so that it is unknown whether it is ready.",
+        |cluster| {
+            let mut conditions = cluster.status.conditions.iter();
+            conditions
+                .any(|ready| ready.type_ == types::READY && ready.reason == reasons::UNREADABLE)
+                .into()
+        },
     ),
     (
         "slotmesh_cluster_voters_lost",

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Taint;
 use kube::core::Selector;
 use slotmesh_api::conditions::reasons;
+use slotmesh_api::readable::Unreadable;
 use slotmesh_api::{
     Automation, BalancingObjective, BalancingSpec, GossipCluster, KeepSlotsInUseSpec, MissingKey,
     RouterSpec,
@@ -22,7 +24,7 @@ use crate::inventory::owners::{self, Selection};
 use crate::inventory::{
     UnclearCapacity, ended, ending_nodes, inventory, routers, unclear_capacities,
 };
-use crate::labelling::fit::ruled_out;
+use crate::labelling::fit::{empties_node, ruled_out};
 use crate::views::SelectedView;
 use crate::wall_clock::WallClock;
 
@@ -87,10 +89,21 @@ impl Sources {
                 &Selector::from_iter(labels::of_routers(&id.name)),
             )
         });
-        Some(routers::running(&view.pods()?, &context.views.nodes.read()))
+        let pods = view.pods().filter(|_| view.unreadable().is_none())?;
+        Some(routers::running(&pods, &context.views.nodes.read()))
     }
 
-    /// The cluster's pods as the views show them now; `None` until the selected pods are listed.
+    /// A pod or a child of the cluster that cannot be read.
+    pub(super) fn unreadable(&self, context: &Context, id: &ClusterId) -> Option<Unreadable> {
+        self.selected
+            .iter()
+            .chain(&self.routers)
+            .find_map(SelectedView::unreadable)
+            .or_else(|| context.views.unreadable_part(id))
+    }
+
+    /// The cluster's pods as the views show them now. `None` until the selected pods are listed,
+    /// and while something is unreadable, because the planner would take its stand-in for dead.
     pub(super) fn inventory(
         &mut self,
         context: &Context,
@@ -99,6 +112,9 @@ impl Sources {
         voters: &[MemberId],
         epochs: Epochs,
     ) -> Option<Inventory> {
+        if self.unreadable(context, id).is_some() {
+            return None;
+        }
         let views = &context.views;
         let nodes = views.nodes.read();
         if let Some((spec, view)) = cluster.spec.owners.as_ref().zip(self.selected.as_ref()) {
@@ -115,7 +131,13 @@ impl Sources {
             .selection
             .as_ref()
             .map(|selection| selection.selected.clone());
-        let ruled_out = daemon_set.map(|set| ruled_out(&set, &views.node_labels.borrow(), &next));
+        let pods = self.selected.as_ref().and_then(SelectedView::pods);
+        let is_ignored = |node: &str, taint: &Taint| {
+            !cluster.needs_own_agents()
+                && empties_node(taint, node, pods.as_deref().unwrap_or_default())
+        };
+        let ruled_out =
+            daemon_set.map(|set| ruled_out(&set, &views.node_labels.borrow(), &next, is_ignored));
         let selections = self.selection.as_mut().map(|all| &mut all.selected);
         for selected in next.selected.iter_mut().chain(selections) {
             selected.ruled_out_nodes = ruled_out.clone().unwrap_or_default();

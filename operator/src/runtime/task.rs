@@ -40,9 +40,30 @@ pub(super) async fn run(
     changed: Arc<Notify>,
     reports: Reports,
 ) {
+    loop {
+        // An unreadable cluster runs as without an operator: its keys, children and records stay.
+        while let Some((stand_in, error)) = context.views.unreadable_cluster(&id) {
+            let report = TaskReport {
+                generation: stand_in.metadata.generation,
+                error: Some(Error::from(&error)),
+                ..TaskReport::default()
+            };
+            reports.publish(&id, report);
+            changed.notified().await;
+        }
+        run_while_readable(context.clone(), id.clone(), &changed, &reports).await;
+    }
+}
+
+async fn run_while_readable(
+    context: Arc<Context>,
+    id: ClusterId,
+    changed: &Notify,
+    reports: &Reports,
+) {
     let mut runtime = ClusterRuntime {
-        context,
-        id,
+        context: context.clone(),
+        id: id.clone(),
         keys: None,
         epochs: Epochs::default(),
         sources: Sources::default(),
@@ -55,7 +76,7 @@ pub(super) async fn run(
         router_polls: None,
         rotation: Rotation::default(),
     };
-    loop {
+    while context.views.unreadable_cluster(&id).is_none() {
         let report = runtime.update().await;
         let has_failed = report.as_ref().is_some_and(|report| report.error.is_some());
         if let Some(report) = report {
@@ -118,6 +139,8 @@ impl ClusterRuntime {
         }
         let (cluster, keys) = (self.cluster()?, self.keys.clone()?);
         let error = self.follow(&cluster, &keys).err();
+        let unreadable = self.sources.unreadable(&self.context, &self.id);
+        let error = unreadable.as_ref().map(Error::from).or(error);
         let cells = self.cells.as_ref().map(|cells| &cells.handle.status);
         let cells = cells.map(|status| status.borrow().clone());
         if cells.is_none() && error.is_none() {
@@ -137,9 +160,12 @@ impl ClusterRuntime {
             .rotation
             .follow(&self.context, &cluster, &self.id, &keys, wait);
         let (selection, running) = (self.sources.selection.as_ref(), &mut self.labelling);
-        let labels = cells.as_ref().map(|cells| {
-            labelling::follow(&self.context, &cluster, &self.id, selection, cells, running)
-        });
+        let labels = cells
+            .as_ref()
+            .filter(|_| unreadable.is_none())
+            .map(|cells| {
+                labelling::follow(&self.context, &cluster, &self.id, selection, cells, running)
+            });
         let labels = labels.unwrap_or_default();
         Some(TaskReport {
             key_rotation,
@@ -195,7 +221,8 @@ impl ClusterRuntime {
             .inventory(context, cluster, id, &voters, self.epochs)
         {
             Some(inventory) => send_if_changed(&self.inventory, inventory),
-            // While the pods of a new selector are listed, the previous inventory stays in force.
+            // While the pods of a new selector are listed, or one is unreadable, the previous
+            // inventory stays in force.
             None if self.cells.is_some() => {}
             None => return Ok(()),
         }

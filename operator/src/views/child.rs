@@ -8,6 +8,7 @@ use kube::Resource;
 use kube::api::DynamicObject;
 use serde_json::Value;
 use slotmesh_api::GossipCluster;
+use slotmesh_api::readable::Readable;
 
 use crate::changes::Name;
 use crate::children::labels;
@@ -17,17 +18,17 @@ use crate::inventory;
 #[derive(Clone, Debug)]
 pub enum Cached {
     /// The DaemonSet, which other parts of the operator read too.
-    DaemonSet(Arc<DaemonSet>),
+    DaemonSet(Arc<Readable<DaemonSet>>),
     /// Any other.
-    Other(Arc<DynamicObject>),
+    Other(Arc<Readable<DynamicObject>>),
 }
 
 impl Cached {
     /// Its metadata.
     pub fn metadata(&self) -> &ObjectMeta {
         match self {
-            Self::DaemonSet(set) => &set.metadata,
-            Self::Other(object) => &object.metadata,
+            Self::DaemonSet(set) => set.meta(),
+            Self::Other(object) => object.meta(),
         }
     }
 
@@ -62,8 +63,8 @@ impl Cached {
     /// The whole object.
     pub fn object(&self) -> Value {
         let object = match self {
-            Self::DaemonSet(set) => serde_json::to_value(set.as_ref()),
-            Self::Other(object) => serde_json::to_value(object.as_ref()),
+            Self::DaemonSet(set) => set.part(&[]),
+            Self::Other(object) => object.part(&[]),
         };
         object.unwrap_or_default()
     }
@@ -101,7 +102,8 @@ mod tests {
             (json!({"slotmesh.dev/cluster": "docs"}), json!(null), false),
         ] {
             let object = json!({"metadata": {"labels": labels, "ownerReferences": owners}});
-            let cached = Cached::Other(Arc::new(serde_json::from_value(object).unwrap()));
+            let cached =
+                Cached::Other(Arc::new(serde_json::from_str(&object.to_string()).unwrap()));
             assert_eq!(cached.is_orphan_of("docs"), expected, "{labels} {owners}");
         }
     }

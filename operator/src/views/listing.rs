@@ -45,6 +45,14 @@ impl Listed {
     pub(super) fn failed(&self, error: &watcher::Error) {
         let (kind, namespace) = (&self.kind, &self.namespace);
         if refusal(error).is_none() {
+            if matches!(error, watcher::Error::InitialListFailed(_)) {
+                return tracing::error!(
+                    kind,
+                    namespace,
+                    %error,
+                    "cannot list: clusters that need these objects are not served; trying on"
+                );
+            }
             return tracing::warn!(kind, namespace, %error, "a watch failed; trying on");
         }
         let is_first_refusal = self.first.send_if_modified(|listing| {

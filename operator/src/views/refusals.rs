@@ -11,6 +11,7 @@ use kube::core::Status;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{Error, Event};
 use parking_lot::RwLock;
+use prometheus::IntGaugeVec;
 
 use crate::changes::Changes;
 use crate::children::ROUTER_KINDS;
@@ -39,6 +40,10 @@ impl Subject {
             is_optional: false,
         }
     }
+
+    fn is_of_routers(&self) -> bool {
+        ROUTER_KINDS.iter().any(|kind| kind.2 == self.kind)
+    }
 }
 
 /// The refused watches, each with the words of the API server. Clones share them.
@@ -46,13 +51,15 @@ impl Subject {
 pub struct Refusals {
     refused: Arc<RwLock<BTreeMap<Subject, String>>>,
     pub(super) changes: Changes,
+    failing_lists: IntGaugeVec,
 }
 
 impl Refusals {
-    pub(super) fn new(changes: Changes) -> Self {
+    pub(super) fn new(changes: Changes, failing_lists: IntGaugeVec) -> Self {
         Self {
             refused: Arc::default(),
             changes,
+            failing_lists,
         }
     }
 
@@ -61,12 +68,11 @@ impl Refusals {
     pub fn message(&self, namespace: &str, has_routers: bool) -> Option<String> {
         let refused = self.refused.read();
         let concerns = |subject: &Subject| {
-            let is_of_routers = ROUTER_KINDS.iter().any(|kind| kind.2 == subject.kind);
             subject
                 .namespace
                 .as_ref()
                 .is_none_or(|watched| watched == namespace)
-                && (has_routers || !is_of_routers)
+                && (has_routers || !subject.is_of_routers())
         };
         let mut refused = refused.iter().filter(|(subject, _)| concerns(subject));
         let (first, cause) = refused.next()?;
@@ -95,6 +101,7 @@ impl Refusals {
             matters: !subject.is_optional,
             subject,
             is_starting: false,
+            is_failing: false,
         };
         let state = (watch, Box::pin(start()), start);
         let events = stream::unfold(state, |(mut watch, mut events, start)| async move {
@@ -116,6 +123,8 @@ struct Watch {
     matters: bool,
     /// The last event ended a listing.
     is_starting: bool,
+    /// It is counted in the metric of failing lists.
+    is_failing: bool,
 }
 
 impl Watch {
@@ -143,7 +152,30 @@ impl Watch {
             Err(Some(status)) if self.matters => self.refused(&status.message),
             _ => {}
         }
+        if event
+            .as_ref()
+            .is_err_and(|error| self.stops_the_view(error))
+        {
+            self.set_failing(true);
+        }
         Some(event)
+    }
+
+    /// A watch that was interrupted resumes by itself. And an operator may lack the permissions for
+    /// nodes and routers on purpose.
+    fn stops_the_view(&self, error: &Error) -> bool {
+        match refusal(error) {
+            Some(_) => self.matters && !self.subject.is_of_routers(),
+            None => matches!(error, Error::InitialListFailed(_)),
+        }
+    }
+
+    fn set_failing(&mut self, is_failing: bool) {
+        let was_failing = std::mem::replace(&mut self.is_failing, is_failing);
+        self.refusals
+            .failing_lists
+            .with_label_values(&[&self.subject.kind])
+            .add(i64::from(is_failing) - i64::from(was_failing));
     }
 
     fn refused(&self, cause: &str) {
@@ -155,7 +187,8 @@ impl Watch {
         }
     }
 
-    fn allowed(&self) {
+    fn allowed(&mut self) {
+        self.set_failing(false);
         if self
             .refusals
             .refused
@@ -192,6 +225,7 @@ mod tests {
 
     use super::*;
     use crate::changes::tests::drain;
+    use crate::metrics::Metrics;
 
     /// Plays one script for each watcher: `L` is a listing, `R` a refusal, `T` another error. Then
     /// returns the messages for a cluster in `team`, without routers and with them.
@@ -210,7 +244,7 @@ mod tests {
             });
             stream::iter(events.collect::<Vec<_>>()).chain(stream::pending())
         };
-        let refusals = Refusals::new(Changes::default());
+        let refusals = Refusals::new(Changes::default(), Metrics::new().unwrap().failing_lists);
         let mut notified = refusals.changes.subscribe();
         let mut events = Box::pin(refusals.watch(subject, start));
         let hour = Duration::from_secs(3600);
@@ -233,6 +267,31 @@ mod tests {
         ] {
             let [message, _] = after(Subject::new("configmaps", None), scripts).await;
             assert_eq!(message.is_some(), is_reported, "{scripts:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_list_counts_as_failing_until_one_succeeds() {
+        let failed = |code| {
+            let status = Status::failure("no", "").with_code(code).boxed();
+            Err(Error::InitialListFailed(kube::Error::Api(status)))
+        };
+        for (kind, events, expected) in [
+            ("pods", vec![failed(500), failed(500)], 1),
+            ("pods", vec![failed(500), Ok(Event::<()>::InitDone)], 0),
+            ("pods", vec![failed(403)], 1),
+            ("deployments", vec![failed(403)], 0),
+        ] {
+            let gauge = Metrics::new().unwrap().failing_lists;
+            let refusals = Refusals::new(Changes::default(), gauge.clone());
+            let events = RefCell::new(events);
+            let start = || stream::iter(events.take()).chain(stream::pending());
+            let mut watch = Box::pin(refusals.watch(Subject::new(kind, None), start));
+            let hour = Duration::from_secs(3600);
+            while tokio::time::timeout(hour, watch.next()).await.is_ok() {}
+            assert_eq!(gauge.with_label_values(&[kind]).get(), expected, "{kind}");
+            drop(watch);
+            assert_eq!(gauge.with_label_values(&[kind]).get(), 0);
         }
     }
 

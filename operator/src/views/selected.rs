@@ -10,11 +10,13 @@ use kube::runtime::reflector::Store;
 use kube::runtime::reflector::store::Writer;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client};
+use slotmesh_api::readable::{Readable, Unreadable};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::WATCH_SECONDS;
 use super::listing::{Listed, Listing};
+use super::reading::{Unreadables, or_stand_in, watchers};
+use super::{PODS_PER_PAGE, WATCH_SECONDS};
 
 /// Conditions of a pod that are read.
 const CONDITIONS: [&str; 2] = ["Ready", "Initialized"];
@@ -25,6 +27,7 @@ pub struct SelectedView {
     selector: String,
     store: Store<Pod>,
     listing: watch::Receiver<Listing>,
+    unreadables: Unreadables,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -39,9 +42,13 @@ impl SelectedView {
     ) -> Self {
         let writer = Writer::new(());
         let store = writer.as_reader();
-        let config = watcher::Config::default().timeout(WATCH_SECONDS);
-        let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
-        let stream = watcher(pods, config.labels_from(selector))
+        let config = watcher::Config::default()
+            .timeout(WATCH_SECONDS)
+            .page_size(PODS_PER_PAGE)
+            .labels_from(selector);
+        let pods: Api<Readable<Pod>> = Api::namespaced(client.clone(), namespace);
+        let unreadables = Unreadables::default();
+        let stream = watchers(pods, (), config, or_stand_in, unreadables.clone())()
             .default_backoff()
             .modify(trim)
             .reflect(writer);
@@ -69,6 +76,7 @@ impl SelectedView {
             selector: selector.to_string(),
             store,
             listing,
+            unreadables,
             _task: AbortOnDropHandle::new(task),
         }
     }
@@ -79,6 +87,12 @@ impl SelectedView {
         self.selector == selector.to_string()
     }
 
+    /// A pod of which the view has only a stand-in.
+    #[must_use]
+    pub fn unreadable(&self) -> Option<Unreadable> {
+        self.unreadables.find(|_| true)
+    }
+
     /// The pods, once all are known.
     #[must_use]
     pub fn pods(&self) -> Option<Vec<Arc<Pod>>> {
@@ -86,9 +100,8 @@ impl SelectedView {
     }
 }
 
-/// Keeps only what [`crate::inventory::owners`] reads of a pod.
+/// Keeps only what [`crate::inventory::owners`] and [`crate::labelling::fit`] read of a pod.
 fn trim(pod: &mut Pod) {
-    super::trim::trim(pod);
     let container = |container: Container| Container {
         name: container.name,
         ports: container.ports,
@@ -104,6 +117,12 @@ fn trim(pod: &mut Pod) {
             .map(|all| all.into_iter().map(container).collect()),
         node_name: spec.node_name,
         readiness_gates: spec.readiness_gates,
+        tolerations: spec.tolerations.map(|mut all| {
+            // Kubernetes gives every pod two tolerations with a time limit.
+            all.retain(|toleration| toleration.toleration_seconds.is_none());
+            all.shrink_to_fit();
+            all
+        }),
         volumes: spec
             .volumes
             .into_iter()

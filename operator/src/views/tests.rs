@@ -23,7 +23,6 @@ fn a_trimmed_pod_is_smaller_and_gives_the_same_facts() {
                 "apiVersion": "apps/v1", "kind": "DaemonSet", "name": "sessions-agent", "controller": true,
                 "uid": "6f1c2d3e-0000-4000-8000-000000000003",
             }],
-            "managedFields": [{"manager": "x", "fieldsV1": {"f:spec": {}}}],
         },
         "spec": {
             "nodeName": "n",
@@ -73,7 +72,6 @@ fn a_trimmed_pod_is_smaller_and_gives_the_same_facts() {
             "tolerations": [{"operator": "Exists", "effect": "NoExecute"}],
         })
     );
-    assert_eq!(kept["metadata"].get("managedFields"), None);
 }
 
 /// Somebody may edit the labels; the cluster must be reconciled anyway.

@@ -1,7 +1,6 @@
 //! Removes the parts of a watched object that nothing reads.
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus, Toleration};
-use kube::Resource;
 
 use crate::inventory::NO_EXECUTE;
 
@@ -13,15 +12,9 @@ const CONDITIONS: [&str; 4] = [
     "DisruptionTarget",
 ];
 
-/// Removes the managed fields. Nothing here reads them, and they are a good part of an object.
-pub(super) fn trim<T: Resource>(object: &mut T) {
-    object.meta_mut().managed_fields = None;
-}
-
 /// Keeps only what [`crate::inventory`], [`crate::controller::status::absent`] and
 /// [`crate::controller::status::versions`] read of a pod, because there may be a thousand pods.
 pub(super) fn trim_pod(pod: &mut Pod) {
-    trim(pod);
     pod.metadata.annotations = None;
     pod.spec = pod.spec.take().map(trim_spec);
     pod.status = pod.status.take().map(trim_status);

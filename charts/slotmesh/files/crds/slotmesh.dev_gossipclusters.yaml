@@ -240,6 +240,13 @@ spec:
                     maxItems: 32
                     type: array
                     x-kubernetes-list-type: atomic
+                    x-kubernetes-validations:
+                    - message: >-
+                        the effect of a toleration must be NoSchedule, PreferNoSchedule or NoExecute;
+                        leave it out to tolerate all three
+                      rule: >-
+                        self.all(it, !has(it.effect) || it.effect in ['', 'NoSchedule',
+                        'PreferNoSchedule', 'NoExecute'])
                   update:
                     description: How agents are replaced when their pod template changes.
                     nullable: true
@@ -516,12 +523,14 @@ spec:
                         type: array
                       matchLabels:
                         additionalProperties:
+                          maxLength: 63
                           type: string
                         description: >-
                           matchLabels is a map of {key,value} pairs. A single {key,value} in the
                           matchLabels map is equivalent to an element of matchExpressions, whose key field is
                           "key", the operator is "In", and the values array contains only "value". The
                           requirements are ANDed.
+                        maxProperties: 1024
                         type: object
                     type: object
                     x-kubernetes-validations:
@@ -529,6 +538,16 @@ spec:
                       rule: >-
                         (has(self.matchLabels) && self.matchLabels.size() > 0) ||
                         (has(self.matchExpressions) && self.matchExpressions.size() > 0)
+                    - message: >-
+                        the operator of an expression must be In, NotIn, Exists or DoesNotExist, in
+                        this spelling
+                      rule: "!has(self.matchExpressions) || self.matchExpressions.all(it, it.operator in ['In', 'NotIn', 'Exists', 'DoesNotExist'])"
+                    - message: an expression with In or NotIn needs values; to match any value, use Exists
+                      rule: "!has(self.matchExpressions) || self.matchExpressions.all(it, !(it.operator in ['In', 'NotIn']) || has(it.values))"
+                    - message: >-
+                        a label value has only letters, digits, -, _ and ., and begins and ends with a
+                        letter or digit; copy it from kubectl get pods --show-labels
+                      rule: "!has(self.matchLabels) || self.matchLabels.all(key, self.matchLabels[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$'))"
                   valkey:
                     description: |-
                       Declares that the pods are Valkey or Redis servers in cluster mode. Agents then configure

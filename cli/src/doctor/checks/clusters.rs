@@ -54,6 +54,9 @@ pub(super) fn all(facts: &Facts) -> Vec<Check> {
         Some(namespace) => format!(" in {namespace}, the only namespace that was examined"),
         None => String::new(),
     };
+    if found.is_empty() && !facts.unreadable_clusters.is_empty() {
+        return left_out("no GossipCluster can be read");
+    }
     if found.is_empty() {
         let why = format!(
             "there is no GossipCluster{scope}; to create one: kubectl apply -f \

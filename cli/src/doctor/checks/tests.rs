@@ -677,3 +677,34 @@ fn a_label_that_no_cluster_needs_is_named_with_the_command_that_removes_it() {
     facts.only = Some("default".to_owned());
     assert_eq!(super::placement::placement(&facts), None);
 }
+
+#[test]
+fn fields_without_effect_are_named() {
+    for (spec, field) in [
+        ("ownership: {leaseSeconds: 10}", Some("leaseSeconds")),
+        ("ownership: {mode: Exclusive, leaseSeconds: 10}", None),
+        ("balancing: {maxMovesPerMinute: 9}", Some("maxMoves")),
+        ("balancing: {maxMovesPerMinute: 9, objective: Load}", None),
+        ("balancing: {maxMovesPerMinute: 512}", None),
+        ("cells: {maxMembers: 50}", None),
+        (
+            "ownership: {mode: Exclusive}, cells: {maxMembers: 50}",
+            Some("cells has no effect"),
+        ),
+        (
+            "serviceFailover: {allNamespaces: true, selector: {}}",
+            Some("allNamespaces"),
+        ),
+    ] {
+        let mut facts = facts();
+        facts.clusters.as_mut().unwrap()[0].spec =
+            serde_saphyr::from_str(&format!("{{{spec}}}")).unwrap();
+        let found = super::specs::specs(&facts).map(|check| format!("{check:?}"));
+        assert_eq!(found.is_some(), field.is_some(), "{spec}: {found:?}");
+        assert!(
+            found
+                .unwrap_or_default()
+                .contains(field.unwrap_or_default())
+        );
+    }
+}

@@ -50,7 +50,13 @@ pub struct AgentSpec {
     /// Tolerations to add to those that every DaemonSet has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
-    #[x_kube(merge_strategy = ListMerge::Atomic)]
+    #[x_kube(
+        merge_strategy = ListMerge::Atomic,
+        validation = Rule::new("self.all(it, !has(it.effect) || it.effect in ['', 'NoSchedule', \
+            'PreferNoSchedule', 'NoExecute'])")
+            .message("the effect of a toleration must be NoSchedule, PreferNoSchedule or \
+                      NoExecute; leave it out to tolerate all three")
+    )]
     pub tolerations: Vec<Toleration>,
 
     /// PriorityClass of the agent pods. Defaults to none or, with BesidePods, to a class from the
@@ -74,7 +80,7 @@ pub struct AgentSpec {
     /// `SLOTMESH_LOG_LEVEL` and `SLOTMESH_LOG_FORMAT`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object")]
-    pub pod_overrides: Option<serde_json::Value>,
+    pub pod_overrides: Option<crate::Compact>,
 }
 
 /// Which nodes run an agent. Defaults to AllNodes. BesidePods uses the nodes of the pods that

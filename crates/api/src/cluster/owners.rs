@@ -25,6 +25,17 @@ pub struct OwnersSpec {
         (has(self.matchExpressions) && self.matchExpressions.size() > 0)")
         .message("owners.selector must name a label: without one it would select every pod of the \
                   namespace"))]
+    #[x_kube(validation = Rule::new("!has(self.matchExpressions) || self.matchExpressions.all(it, \
+        it.operator in ['In', 'NotIn', 'Exists', 'DoesNotExist'])")
+        .message("the operator of an expression must be In, NotIn, Exists or DoesNotExist, in this \
+                  spelling"))]
+    #[x_kube(validation = Rule::new("!has(self.matchExpressions) || self.matchExpressions.all(it, \
+        !(it.operator in ['In', 'NotIn']) || has(it.values))")
+        .message("an expression with In or NotIn needs values; to match any value, use Exists"))]
+    #[x_kube(validation = Rule::new("!has(self.matchLabels) || self.matchLabels.all(key, \
+        self.matchLabels[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$'))")
+        .message("a label value has only letters, digits, -, _ and ., and begins and ends with a \
+                  letter or digit; copy it from kubectl get pods --show-labels"))]
     pub selector: LabelSelector,
 
     /// Number (1 to 65535) or name of the container port that clients are sent to.

@@ -99,7 +99,7 @@ pub struct RouterSpec {
     /// this spec determines them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object")]
-    pub pod_overrides: Option<serde_json::Value>,
+    pub pod_overrides: Option<crate::Compact>,
 }
 
 /// The cookies that routers set. They are always HttpOnly.

@@ -31,6 +31,9 @@ pub enum RecordFailure {
     /// The record was written without the seal key: Frozen/RecordTampered.
     #[error("the record's seal does not match its content: {0}")]
     Tampered(String),
+    /// The object cannot be parsed: Stalled/Unreadable.
+    #[error("{0}")]
+    Unreadable(String),
     /// The map breaks a rule, or the API server refused it for good.
     #[error("the record is not valid: {0}")]
     Invalid(String),

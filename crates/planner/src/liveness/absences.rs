@@ -107,7 +107,19 @@ pub(crate) fn is_overdue(facts: &Facts<'_>, node: &str) -> bool {
 /// Whether no agent is to come to a node, and its pods have waited for one long enough.
 pub(crate) fn is_ruled_out(facts: &Facts<'_>, node: &str) -> bool {
     let end = facts.absences.ruled_out.get(node);
-    end.is_some_and(|end| facts.is_due_or_schedule(*end))
+    end.is_some_and(|end| facts.is_due_or_schedule(*end)) && !is_ending_sessions(facts, node)
+}
+
+/// Whether a pod on the node terminates, and may keep slots in use until its deadline. An
+/// autoscaler evicts the agent together with the pod, and the agent is gone first.
+fn is_ending_sessions(facts: &Facts<'_>, node: &str) -> bool {
+    facts.use_policy().is_some()
+        && facts
+            .inventory
+            .selected
+            .iter()
+            .flat_map(|selected| selected.pods.values())
+            .any(|pod| pod.ending && pod.node == node)
 }
 
 /// Whether a cell has long had no agent that could pass its map on, while other cells have some.

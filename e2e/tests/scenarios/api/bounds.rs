@@ -45,7 +45,7 @@ const TRIED: [&str; 12] = [
     "additionalProperties",
 ];
 /// Rules that cannot be tried with generated values: where they are, and which test tries them.
-const BY_HAND: [(&str, &str, &str, &str); 25] = [
+const BY_HAND: [(&str, &str, &str, &str); 27] = [
     // Kind, place, rule, and where it is tried.
     (
         "GossipCluster",
@@ -122,6 +122,18 @@ const BY_HAND: [(&str, &str, &str, &str); 25] = [
     (
         "GossipCluster",
         "/spec/owners/selector",
+        "x-kubernetes-validations",
+        "owners",
+    ),
+    (
+        "GossipCluster",
+        "/spec/owners/selector/matchLabels",
+        "maxProperties",
+        "owners",
+    ),
+    (
+        "GossipCluster",
+        "/spec/agent/tolerations",
         "x-kubernetes-validations",
         "owners",
     ),

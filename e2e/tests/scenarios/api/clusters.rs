@@ -181,10 +181,54 @@ fn owners() -> Vec<Case> {
     let of = |selector: Value, port: Value| json!({"owners": {"selector": selector, "port": port}});
     let port = Some("owners.port must be 1 to 65535, or the name of a container's port");
     let selector = Some("owners.selector must name a label");
+    let by = |expression: Value| of(json!({"matchExpressions": [expression]}), json!(80));
     let expression =
         json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["a", "b"]}]});
     vec![
         ("owners at a port", of(rooms(), json!(8080)), None),
+        (
+            "an operator in lower case",
+            by(json!({"key": "app", "operator": "in", "values": ["a"]})),
+            Some("must be In, NotIn, Exists or DoesNotExist"),
+        ),
+        (
+            "In without values",
+            by(json!({"key": "app", "operator": "In"})),
+            Some("needs values"),
+        ),
+        (
+            "NotIn with no value",
+            by(json!({"key": "app", "operator": "NotIn", "values": []})),
+            None,
+        ),
+        (
+            "Exists with values",
+            by(json!({"key": "app", "operator": "Exists", "values": ["a b"]})),
+            None,
+        ),
+        (
+            "a label value with a space",
+            of(json!({"matchLabels": {"app": "my app"}}), json!(80)),
+            Some("a label value has only letters"),
+        ),
+        (
+            "unusual label values",
+            of(json!({"matchLabels": {"a": "", "b": "A_1.b-2"}}), json!(80)),
+            None,
+        ),
+        (
+            "1025 labels",
+            of(
+                json!({"matchLabels": Value::from_iter((0..1025).map(|key| (format!("k{key}"), "")))}),
+                json!(80),
+            ),
+            Some("at most 1024"),
+        ),
+        (
+            "a misspelled effect",
+            json!({"agent": {"tolerations": [{"operator": "Exists", "effect": "Noschedule"}]}}),
+            Some("must be NoSchedule, PreferNoSchedule or NoExecute"),
+        ),
         (
             "owners whose address is verified by a word",
             json!({"owners": {"selector": rooms(), "port": 80, "verifySourceAddress": "yes"}}),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use slotmesh_api::Compact;
 
 use crate::children::Child;
 
@@ -39,9 +40,11 @@ pub struct Memory {
 /// A child as it was right after the apply.
 #[derive(Debug)]
 struct Applied {
-    desired: Child,
+    desired: Compact,
     /// The part of it that the operator owns.
-    ours: Value,
+    ours: Compact,
+    /// The API server was too old for it.
+    is_for_older: bool,
     at: Instant,
     /// `metadata.resourceVersion` at which the child was last found to be sound.
     sound_at: Option<String>,
@@ -87,14 +90,14 @@ impl Memory {
         let Some(applied) = self.children.get_mut(&key(desired)) else {
             return Judgement::Apply;
         };
-        if applied.desired != *desired {
+        if applied.desired != Compact::from(&desired.object) {
             return Judgement::Apply;
         }
         let difference = match cached {
             Some((version, _)) if applied.sound_at.as_deref() == Some(version) => None,
             Some((version, object)) => {
                 let found = part(&desired.object, &with_type(object(), desired));
-                let difference = first_difference(&applied.ours, &found);
+                let difference = first_difference(&applied.ours.expand(), &found);
                 if difference.is_none() {
                     applied.sound_at = Some(version.to_owned());
                 }
@@ -115,8 +118,7 @@ impl Memory {
     #[must_use]
     pub fn is_to_be_offered_again(&self, desired: &Child, now: Instant) -> bool {
         self.children.get(&key(desired)).is_some_and(|applied| {
-            desired.is_for_older(&applied.ours)
-                && now.saturating_duration_since(applied.at) >= OFFER_INTERVAL
+            applied.is_for_older && now.saturating_duration_since(applied.at) >= OFFER_INTERVAL
         })
     }
 
@@ -144,20 +146,22 @@ impl Memory {
     pub fn is_sound(&self, desired: &Child, live: &Value) -> bool {
         self.children
             .get(&key(desired))
-            .is_some_and(|applied| part(&desired.object, live) == applied.ours)
+            .is_some_and(|applied| Compact::from(&part(&desired.object, live)) == applied.ours)
     }
 
     /// The operator's part of the child, as the API server stored it at the last apply.
     #[must_use]
-    pub fn ours(&self, desired: &Child) -> Option<&Value> {
-        Some(&self.children.get(&key(desired))?.ours)
+    pub fn ours(&self, desired: &Child) -> Option<Value> {
+        Some(self.children.get(&key(desired))?.ours.expand())
     }
 
     /// Remembers an apply, and how the API server stored the child.
     pub fn applied(&mut self, desired: &Child, stored: &Value) {
+        let ours = part(&desired.object, stored);
         let applied = Applied {
-            desired: desired.clone(),
-            ours: part(&desired.object, stored),
+            desired: Compact::from(&desired.object),
+            ours: Compact::from(&ours),
+            is_for_older: desired.is_for_older(&ours),
             at: Instant::now(),
             sound_at: None,
             corrected: None,

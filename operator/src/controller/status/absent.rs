@@ -39,6 +39,15 @@ pub struct Absent {
     pub pods: Vec<AbsentPod>,
     /// Pods that should take over from a member on their node, the oldest first.
     pub successors: Vec<AbsentPod>,
+    /// A member whose successor does not fit beside it.
+    pub in_the_way: Option<InTheWay>,
+}
+
+/// An agent on a node that has no room for a second one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InTheWay {
+    pub node: String,
+    pub agent: String,
 }
 
 /// The pod of an agent that is not a member.
@@ -175,6 +184,16 @@ pub fn absent<'a>(
             next: diagnosis.next,
         };
         if node.is_some_and(|node| served.contains(node)) {
+            if !is_bound && found.cause.is_some() {
+                let in_the_way = members
+                    .iter()
+                    .filter(|member| !member.failed && Some(member.node.as_str()) == node)
+                    .map(|member| InTheWay {
+                        node: member.node.clone(),
+                        agent: member.name.clone(),
+                    });
+                absent.in_the_way = in_the_way.chain(absent.in_the_way.take()).min();
+            }
             absent.successors.push(found);
         } else {
             absent.pods.push(found);

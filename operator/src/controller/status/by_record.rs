@@ -9,6 +9,7 @@ use kube::Api;
 use kube::api::ListParams;
 use slotmesh_api::GossipCell;
 use slotmesh_api::names::LABEL_CLUSTER_UID;
+use slotmesh_api::readable::Readable;
 use slotmesh_map::slot::SlotSet;
 use slotmesh_planner::in_force::in_force;
 
@@ -37,10 +38,12 @@ pub(super) async fn read(
         return None;
     }
     if cached.versions != versions {
-        let cells: Api<GossipCell> = Api::namespaced(context.client.clone(), &id.namespace);
+        let cells: Api<Readable<GossipCell>> =
+            Api::namespaced(context.client.clone(), &id.namespace);
         let parameters = ListParams::default().labels(&format!("{LABEL_CLUSTER_UID}={}", id.uid));
         let listed = call::with_timeout(cells.list(&parameters)).await.ok()?;
-        let cells = in_force(listed.items);
+        let cells: Result<_, _> = listed.iter().map(Readable::read).collect();
+        let cells = in_force(cells.ok()?);
         *cached = Records { versions, cells };
     }
     let pods = context.views.agents(id);

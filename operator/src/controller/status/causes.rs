@@ -6,7 +6,7 @@ use slotmesh_api::{GossipCluster, names};
 use slotmesh_planner::agent_nodes::AGENT_START_TIMEOUT;
 use slotmesh_planner::some;
 
-use crate::controller::status::absent::{Absent, AbsentPod};
+use crate::controller::status::absent::{Absent, AbsentPod, InTheWay};
 
 use super::{Missing, place};
 
@@ -42,7 +42,11 @@ pub(super) fn explain_stuck_rollout(cluster: &GossipCluster, missing: &Missing) 
         return Some(why);
     }
     if !absent.successors.is_empty() {
-        return pods(cluster, missing, &absent.successors);
+        let why = pods(cluster, missing, &absent.successors)?;
+        return Some(match &absent.in_the_way {
+            Some(agent) => format!("{}. Otherwise: {why}", make_room(cluster, agent)),
+            None => why,
+        });
     }
     // While a roll-out passes from one node to the next, there is briefly no new pod. That is
     // normal, and then no event names a cause.
@@ -51,6 +55,20 @@ pub(super) fn explain_stuck_rollout(cluster: &GossipCluster, missing: &Missing) 
         "a new pod cannot be created: {cause}; {}",
         see_daemon_set(cluster)
     ))
+}
+
+/// A new agent starts beside the old one, and no autoscaler adds room for a DaemonSet's pod.
+fn make_room(cluster: &GossipCluster, InTheWay { node, agent }: &InTheWay) -> String {
+    let effect = match &cluster.spec.owners {
+        None => "its slots move to other agents",
+        Some(_) if cluster.lease_seconds().is_some() => "the pods there lose their leases",
+        Some(_) => "the pods there keep their slots, but that node answers no lookups",
+    };
+    format!(
+        "the new agent cannot be scheduled beside the old one on node {node}. If the node is full, \
+         continue with: kubectl -n {} delete pod {agent}. Until the new agent runs, {effect}",
+        place(cluster).0
+    )
 }
 
 /// The message, followed by why agents are missing unless it says so itself. Most problems of a

@@ -7,6 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::events::v1::Event;
 use kube::api::ListParams;
 use kube::{Api, Client};
+use slotmesh_api::readable::Readable;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -116,11 +117,12 @@ pub(crate) async fn read(
     namespace: &str,
     subject: &Subject,
 ) -> Result<Option<String>, CallError> {
-    let events: Api<Event> = Api::namespaced(client.clone(), namespace);
+    let events: Api<Readable<Event>> = Api::namespaced(client.clone(), namespace);
     let selector = format!("regarding.uid={},type=Warning", subject.uid());
     let parameters = ListParams::default().fields(&selector).limit(EVENTS_MAX);
     let list = call::with_timeout(events.list(&parameters)).await?;
-    Ok(newest(&list.items, subject))
+    let events = Vec::from_iter(list.iter().filter_map(|event| event.read().ok()));
+    Ok(newest(&events, subject))
 }
 
 /// The cause in the newest event that gives one, and when that event was last seen.

@@ -23,6 +23,7 @@ fn known<'a>(
             uncreated: 0,
             pods: Vec::new(),
             successors: Vec::new(),
+            in_the_way: None,
         },
         events: None,
         unable_to_join: Vec::new(),

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use kube::api::PostParams;
 use kube::{Api, ResourceExt};
 use slotmesh_api::names::FIELD_MANAGER_STATUS;
+use slotmesh_api::readable::Readable;
 use slotmesh_api::{GossipCluster, GossipClusterStatus};
 
 use crate::call;
@@ -58,15 +59,16 @@ pub(in crate::controller) async fn write(
     }
     let mut next = GossipCluster::clone(&cluster);
     next.status = Some(status);
-    let clusters: Api<GossipCluster> = Api::namespaced(context.client.clone(), &id.namespace);
+    let clusters: Api<Readable<GossipCluster>> =
+        Api::namespaced(context.client.clone(), &id.namespace);
     let parameters = PostParams {
         field_manager: Some(FIELD_MANAGER_STATUS.to_owned()),
         ..PostParams::default()
     };
-    let write = clusters.replace_status(&id.name, &parameters, &next);
+    let write = clusters.replace_subresource("status", &id.name, &parameters, &next);
     match call::write(&context.tenure, write).await {
         Ok(stored) => {
-            memory.written = Some(Written {
+            memory.written = stored.read().ok().map(|stored| Written {
                 at: Instant::now(),
                 cluster: Arc::new(stored),
                 cached_version: cached.resource_version(),

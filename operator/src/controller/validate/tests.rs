@@ -18,7 +18,12 @@ fn classified(refusal: Value, overrides: Option<&Value>) -> Error {
         for_older: None,
     };
     let refusal = CallError::Refused(serde_json::from_value(refusal).unwrap());
-    classify(&id, &refusal.into(), &child, overrides)
+    classify(
+        &id,
+        &refusal.into(),
+        &child,
+        overrides.map(Compact::from).as_ref(),
+    )
 }
 
 fn stalled_by(message: &str, overrides: Option<&Value>) -> crate::error::Stalled {

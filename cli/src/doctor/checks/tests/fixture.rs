@@ -71,6 +71,7 @@ pub fn facts() -> Facts {
             lacks: Ok(Vec::new()),
         }]),
         clusters: Ok(vec![from_yaml(CLUSTER)]),
+        unreadable_clusters: Vec::new(),
         only: None,
         daemon_sets: Ok(vec![from_yaml(DAEMON_SET)]),
         agents: Ok(vec![agent("conditions: [{type: Ready, status: 'True'}]")]),

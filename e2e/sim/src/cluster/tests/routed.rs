@@ -72,3 +72,21 @@ fn a_router_that_restarts_holds_no_scale_out_back() {
     }
     cluster.settle().unwrap();
 }
+
+#[test]
+fn a_terminating_pod_keeps_its_sessions_when_its_node_loses_the_agent_for_good() {
+    let mut cluster = settled(Setup {
+        pods: Some(6),
+        routed: true,
+        keeps_slots: true,
+        ..Setup::new(1, 6)
+    });
+    cluster.run_for(MINUTE).unwrap();
+    let node = Nodes::from([0]);
+    cluster.inflict(Incident::Cordon(node.clone(), true));
+    cluster.inflict(Incident::DeletePods(cluster.pods_on(&node, false)));
+    cluster.inflict(Incident::RuleOut(node));
+    cluster.run_for(15 * SECOND).unwrap();
+    assert!(!cluster.report().waiting_slots.is_empty());
+    cluster.settle().unwrap();
+}

@@ -153,7 +153,7 @@ fn our_part_is_remembered_as_the_api_server_stored_it() {
         "metadata": {"name": "sessions", "labels": {"ours": "yes"}},
         "spec": {"ports": [{"port": 7402, "protocol": "TCP"}], "limit": "1"},
     });
-    assert_eq!(*ours, expected);
+    assert_eq!(ours, expected);
     let mut more = stored();
     more["spec"]["ports"] = json!([{"port": 7402, "protocol": "TCP"}, {"port": 80}]);
     let found = judge(&mut remembered(), "8", more);

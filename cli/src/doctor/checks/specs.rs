@@ -1,0 +1,87 @@
+//! Specs that the API server accepts, although the operator cannot read them or ignores a part.
+
+use slotmesh_api::{Automation, BalancingObjective, BalancingSpec, CellsSpec, GossipCluster};
+
+use crate::clusters::place;
+use crate::doctor::facts::Facts;
+use crate::doctor::report::{Check, Finding};
+
+/// `None` if there is nothing to report.
+pub(super) fn specs(facts: &Facts) -> Option<Check> {
+    let unreadable = facts
+        .unreadable_clusters
+        .iter()
+        .map(|error| Finding::wrong(error.to_string(), error.next()));
+    let ignored = facts.clusters.iter().flatten().flat_map(|cluster| {
+        let (namespace, name) = place(cluster);
+        ignored_fields(facts, cluster).map(move |(fields, condition)| Finding {
+            is_wrong: false,
+            what: format!("{namespace}/{name}: {fields} has no effect {condition}"),
+            next: Some(format!("kubectl -n {namespace} edit gossipcluster {name}")),
+        })
+    });
+    let findings = Vec::from_iter(unreadable.chain(ignored));
+    (!findings.is_empty()).then(|| Check::new("specs", findings, ""))
+}
+
+/// Each field that has no effect, and why. The API server fills in defaults, so those do not count.
+fn ignored_fields(
+    facts: &Facts,
+    cluster: &GossipCluster,
+) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
+    const WITHOUT_LOAD: &str = "without balancing.objective Load";
+    let spec = &cluster.spec;
+    let is_exclusive = cluster.lease_seconds().is_some();
+    let has_lease = spec
+        .ownership
+        .as_ref()
+        .is_some_and(|ownership| ownership.lease_seconds.is_some());
+    let (balancing, default) = (cluster.balancing(), BalancingSpec::default());
+    let counts = balancing.objective == BalancingObjective::Count;
+    let cells = cluster.cells();
+    let splits = cells.mode != Automation::Disabled && cells != CellsSpec::default();
+    let covers_all = spec
+        .service_failover
+        .as_ref()
+        .is_some_and(|failover| failover.all_namespaces);
+    let is_elsewhere = facts.releases.as_ref().is_ok_and(|releases| {
+        releases
+            .iter()
+            .all(|release| release.namespace() != place(cluster).0)
+    });
+    [
+        (
+            has_lease && !is_exclusive,
+            "ownership.leaseSeconds",
+            "without ownership.mode Exclusive",
+        ),
+        (
+            counts && balancing.tolerance_percent != default.tolerance_percent,
+            "balancing.tolerancePercent",
+            WITHOUT_LOAD,
+        ),
+        (
+            counts && balancing.max_moves_per_minute != default.max_moves_per_minute,
+            "balancing.maxMovesPerMinute",
+            WITHOUT_LOAD,
+        ),
+        (
+            counts && balancing.cooldown_seconds != default.cooldown_seconds,
+            "balancing.cooldownSeconds",
+            WITHOUT_LOAD,
+        ),
+        (
+            splits && (is_exclusive || cluster.primaries().is_some()),
+            "cells",
+            "in Exclusive mode or with owners.primaries, which allow only one cell",
+        ),
+        (
+            covers_all && is_elsewhere,
+            "serviceFailover.allNamespaces",
+            "outside the operator's namespace",
+        ),
+    ]
+    .into_iter()
+    .filter(|(is_ignored, ..)| *is_ignored)
+    .map(|(_, field, condition)| (field, condition))
+}

@@ -1,0 +1,36 @@
+//! JSON that is kept as text. As a tree, a list of short objects takes about 30 times its size.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+
+/// A JSON value that is kept for long and seldom read. Equal values have equal texts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Compact(Arc<str>);
+
+impl Compact {
+    /// The value as a tree.
+    #[must_use]
+    pub fn expand(&self) -> Value {
+        serde_json::from_str(&self.0).unwrap_or_default()
+    }
+}
+
+impl From<&Value> for Compact {
+    fn from(value: &Value) -> Self {
+        Self(value.to_string().into())
+    }
+}
+
+impl Serialize for Compact {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.expand().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Compact {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Value::deserialize(deserializer).map(|value| Self::from(&value))
+    }
+}

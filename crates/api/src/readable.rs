@@ -1,0 +1,234 @@
+//! Objects that are parsed one by one.
+//!
+//! The API server stores objects that these types cannot hold: with values of a newer CRD, nested
+//! too deeply, or with a time in the year 9999. In a typed list or watch, one such object would
+//! hide all others. So every list and watch asks for [`Readable`], which any object fits.
+
+mod stand_in;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+
+use kube::api::ObjectMeta;
+use kube::{Resource, ResourceExt};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::{RawValue, to_raw_value};
+
+use crate::GossipCluster;
+
+/// The largest spec of a GossipCluster, as JSON without white space. Real ones have 1 to 10 KiB.
+pub const SPEC_BYTES_MAX: usize = 256 * 1024;
+/// Objects in one page of a list of a kind that can be large. The API server allows 1.5 MiB each.
+pub const LARGE_OBJECTS_PER_PAGE: u32 = 20;
+/// The parser's path and message can repeat text of any length from the object.
+const CAUSE_CHARACTERS_MAX: usize = 160;
+
+/// The fields of a JSON object. A `RawValue` may be nested to any depth.
+type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// An object of kind `K` as text, without its managed fields, and with its metadata parsed.
+pub struct Readable<K> {
+    metadata: ObjectMeta,
+    json: Box<RawValue>,
+    /// The size of the spec, if this is a GossipCluster.
+    limited_bytes: usize,
+    kind: PhantomData<fn() -> K>,
+}
+
+impl<K> Readable<K> {
+    /// The value at a path of field names, if there is one and it can be parsed.
+    #[must_use]
+    pub fn part<T: DeserializeOwned>(&self, path: &[&str]) -> Option<T> {
+        let part = path.iter().try_fold(&*self.json, |object, name| {
+            serde_json::from_str::<Fields<'_>>(object.get())
+                .ok()?
+                .remove(*name)
+        })?;
+        serde_json::from_str(part.get()).ok()
+    }
+
+    #[must_use]
+    pub fn into_metadata(self) -> ObjectMeta {
+        self.metadata
+    }
+}
+
+impl<K: Resource + DeserializeOwned> Readable<K> {
+    /// Parses the object.
+    ///
+    /// # Errors
+    /// If `K` cannot hold it, or it is a GossipCluster with a spec above [`SPEC_BYTES_MAX`].
+    pub fn read(&self) -> Result<K, Unreadable>
+    where
+        K: Resource<DynamicType = ()>,
+    {
+        self.read_with(&())
+    }
+
+    /// Like [`Readable::read`], for a kind that is known only by its name.
+    ///
+    /// # Errors
+    /// If `K` cannot hold the object.
+    pub fn read_with(&self, resource: &K::DynamicType) -> Result<K, Unreadable> {
+        let unreadable = |cause| Unreadable {
+            kind: K::kind(resource).into_owned(),
+            namespace: self.namespace(),
+            name: self.name_any(),
+            cause,
+        };
+        if self.limited_bytes > SPEC_BYTES_MAX {
+            return Err(unreadable(format!(
+                "its spec has {} KiB, and the limit is {} KiB",
+                self.limited_bytes.div_ceil(1024),
+                SPEC_BYTES_MAX / 1024
+            )));
+        }
+        let mut parser = serde_json::Deserializer::from_str(self.json.get());
+        serde_path_to_error::deserialize(&mut parser).map_err(|error| {
+            // A position in this copy of the text would mean nothing to its author.
+            let message = error.inner().to_string();
+            let (message, _) = message.rsplit_once(" at line ").unwrap_or((&message, ""));
+            let path = error.path().to_string();
+            unreadable(format!("{}: {}", shortened(&path), shortened(message)))
+        })
+    }
+
+    fn from_fields(fields: Fields<'_>) -> serde_json::Result<Self> {
+        let mut metadata: Fields<'_> = match fields.get("metadata") {
+            Some(metadata) => serde_json::from_str(metadata.get())?,
+            None => Fields::new(),
+        };
+        metadata.remove("managedFields");
+        let text = to_raw_value(&metadata)?;
+        let is_cluster = fields
+            .get("kind")
+            .is_some_and(|kind| kind.get().trim_matches('"') == GossipCluster::kind(&()));
+        let limited = fields.get("spec").filter(|_| is_cluster);
+        let limited_bytes = limited.map_or(0, |spec| spec.get().len());
+        let mut kept: Fields<'_> = fields;
+        kept.insert("metadata".to_owned(), &text);
+        Ok(Self {
+            metadata: serde_json::from_str(text.get()).or_else(|_| parse_what_fits(metadata))?,
+            json: to_raw_value(&kept)?,
+            limited_bytes,
+            kind: PhantomData,
+        })
+    }
+}
+
+/// Metadata without the fields that cannot be parsed, such as a `deletionTimestamp` that a huge
+/// grace period has pushed out of range.
+fn parse_what_fits(mut metadata: Fields<'_>) -> serde_json::Result<ObjectMeta> {
+    metadata.retain(|name, value| {
+        serde_json::to_string(&BTreeMap::from([(name, value)]))
+            .is_ok_and(|alone| serde_json::from_str::<ObjectMeta>(&alone).is_ok())
+    });
+    serde_json::from_str(&serde_json::to_string(&metadata)?)
+}
+
+fn shortened(text: &str) -> String {
+    let mut text = text.to_owned();
+    if let Some((end, _)) = text.char_indices().nth(CAUSE_CHARACTERS_MAX) {
+        text.replace_range(end.., "…");
+    }
+    text
+}
+
+impl<'de, K: Resource + DeserializeOwned> Deserialize<'de> for Readable<K> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::from_fields(Fields::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
+}
+
+impl<K> Clone for Readable<K> {
+    fn clone(&self) -> Self {
+        Self {
+            metadata: self.metadata.clone(),
+            json: self.json.clone(),
+            ..*self
+        }
+    }
+}
+
+impl<K> fmt::Debug for Readable<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Readable")
+            .field("metadata", &self.metadata)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<K: Resource> Resource for Readable<K> {
+    type DynamicType = K::DynamicType;
+    type Scope = K::Scope;
+
+    fn kind(resource: &K::DynamicType) -> Cow<'_, str> {
+        K::kind(resource)
+    }
+
+    fn group(resource: &K::DynamicType) -> Cow<'_, str> {
+        K::group(resource)
+    }
+
+    fn version(resource: &K::DynamicType) -> Cow<'_, str> {
+        K::version(resource)
+    }
+
+    fn plural(resource: &K::DynamicType) -> Cow<'_, str> {
+        K::plural(resource)
+    }
+
+    fn metadata_api() -> bool {
+        K::metadata_api()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+/// An object that exists and cannot be parsed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{kind} {}{name} cannot be read: {cause}",
+    namespace.as_ref().map(|namespace| format!("{namespace}/")).unwrap_or_default()
+)]
+pub struct Unreadable {
+    pub kind: String,
+    pub namespace: Option<String>,
+    pub name: String,
+    pub cause: String,
+}
+
+impl Unreadable {
+    /// What a person can do.
+    #[must_use]
+    pub fn next(&self) -> String {
+        let within = self.namespace.as_ref().map(|name| format!(" -n {name}"));
+        format!(
+            "kubectl{} edit {} {}, or upgrade SlotMesh if a later release wrote that value",
+            within.unwrap_or_default(),
+            self.kind.to_lowercase(),
+            self.name
+        )
+    }
+
+    /// The message of the condition `Stalled`.
+    #[must_use]
+    pub fn message(&self) -> String {
+        format!(
+            "{self}. The operator deletes nothing, and pods keep their slots; next: {}",
+            self.next()
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests;

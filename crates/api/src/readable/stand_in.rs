@@ -1,0 +1,67 @@
+//! What can still be said about a GossipCluster that cannot be read.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use k8s_openapi::jiff::Timestamp;
+
+use super::{Readable, Unreadable};
+use crate::conditions::{reasons, types};
+use crate::{GossipCluster, GossipClusterSpec, GossipClusterStatus, OwnersSpec};
+
+impl Readable<GossipCluster> {
+    /// The metadata, the status and the selector, which keeps a younger cluster from taking its
+    /// pods. The rest of the spec is empty, so nothing may act on it.
+    #[must_use]
+    pub fn into_stand_in(self) -> GossipCluster {
+        let owners = self
+            .part(&["spec", "owners", "selector"])
+            .map(|selector| OwnersSpec {
+                selector,
+                port: IntOrString::default(),
+                probe: None,
+                verify_source_address: None,
+                valkey: None,
+                primaries: None,
+                hold_seconds: None,
+            });
+        let status = self
+            .part(&["status"])
+            .unwrap_or_else(|| GossipClusterStatus {
+                conditions: self.part(&["status", "conditions"]).unwrap_or_default(),
+                ..GossipClusterStatus::default()
+            });
+        GossipCluster {
+            metadata: self.metadata,
+            spec: GossipClusterSpec {
+                owners,
+                ..GossipClusterSpec::default()
+            },
+            status: Some(status),
+        }
+    }
+}
+
+impl Unreadable {
+    /// The conditions of the cluster that this error is about. Nobody watches its slots, so it is
+    /// unknown whether it is ready, and no other condition holds.
+    #[must_use]
+    pub fn conditions(&self, cluster: &GossipCluster, now: Timestamp) -> Vec<Condition> {
+        let condition = |kind: &str, status: &str| Condition {
+            type_: kind.to_owned(),
+            status: status.to_owned(),
+            reason: reasons::UNREADABLE.to_owned(),
+            message: self.message(),
+            observed_generation: cluster.metadata.generation,
+            last_transition_time: cluster
+                .status
+                .iter()
+                .flat_map(|status| &status.conditions)
+                .find(|before| before.type_ == kind && before.status == status)
+                .map_or(Time(now), |before| before.last_transition_time.clone()),
+        };
+        vec![
+            condition(types::READY, "Unknown"),
+            condition(types::STALLED, "True"),
+        ]
+    }
+}

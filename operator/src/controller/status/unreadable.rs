@@ -1,0 +1,53 @@
+//! The status of a GossipCluster that cannot be read.
+
+use kube::api::PostParams;
+use kube::{Api, Resource, ResourceExt};
+use serde_json::{Map, Value, json};
+use slotmesh_api::names::FIELD_MANAGER_STATUS;
+use slotmesh_api::readable::{Readable, Unreadable};
+use slotmesh_api::{GossipCluster, GossipClusterStatus};
+
+use crate::call::{self, CallError};
+use crate::context::Context;
+use crate::interface::ClusterId;
+
+/// Writes the conditions unless the stand-in shows them already, and returns the status.
+pub(in crate::controller) async fn report(
+    context: &Context,
+    stand_in: &GossipCluster,
+    id: &ClusterId,
+    error: &Unreadable,
+) -> Result<GossipClusterStatus, CallError> {
+    let before = stand_in.status.clone().unwrap_or_default();
+    let status = GossipClusterStatus {
+        conditions: error.conditions(stand_in, jiff::Timestamp::now()),
+        ..before.clone()
+    };
+    if status == before {
+        return Ok(status);
+    }
+    let clusters: Api<Readable<GossipCluster>> =
+        Api::namespaced(context.client.clone(), &id.namespace);
+    // The stand-in lacks the fields of a later release, and that release needs them again.
+    let stored = call::with_timeout(clusters.get(&id.name)).await?;
+    let mut fields: Map<String, Value> = stored.part(&["status"]).unwrap_or_default();
+    fields.insert("conditions".into(), json!(status.conditions));
+    fields.insert(
+        "observedGeneration".into(),
+        json!(stand_in.metadata.generation),
+    );
+    // An update of the status needs no spec.
+    let update = json!({
+        "apiVersion": GossipCluster::api_version(&()),
+        "kind": GossipCluster::kind(&()),
+        "metadata": {"name": id.name, "resourceVersion": stand_in.resource_version()},
+        "status": fields,
+    });
+    let parameters = PostParams {
+        field_manager: Some(FIELD_MANAGER_STATUS.to_owned()),
+        ..PostParams::default()
+    };
+    let write = clusters.replace_subresource("status", &id.name, &parameters, &update);
+    call::write(&context.tenure, write).await?;
+    Ok(status)
+}

@@ -1,0 +1,181 @@
+//! Parses the objects of a watch one by one.
+//!
+//! An object that cannot be parsed stays in its view, as a stand-in with its metadata, because a
+//! missing object would count as deleted. [`Unreadables`] says which objects those are, so that
+//! their clusters wait instead of acting on them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use kube::api::{ObjectMeta, PartialObjectMeta, PartialObjectMetaExt};
+use kube::runtime::watcher::{self, Event};
+use kube::{Api, Resource, ResourceExt};
+use parking_lot::RwLock;
+use serde::de::DeserializeOwned;
+use slotmesh_api::readable::{Readable, Unreadable};
+
+/// Makes what a view keeps of an object. The first argument is `None` if it cannot be parsed.
+pub(crate) type Keep<K, T> = fn(Option<K>, Readable<K>) -> T;
+
+/// Keeps the object, or else one that has only its metadata.
+pub(crate) fn or_stand_in<K: Resource + Default>(parsed: Option<K>, object: Readable<K>) -> K {
+    parsed.unwrap_or_else(|| {
+        let mut stand_in = K::default();
+        *stand_in.meta_mut() = object.into_metadata();
+        stand_in
+    })
+}
+
+/// Keeps only the metadata.
+pub(crate) fn metadata<K: Resource<DynamicType = ()>>(
+    _: Option<PartialObjectMeta<K>>,
+    object: Readable<PartialObjectMeta<K>>,
+) -> PartialObjectMeta<K> {
+    object.into_metadata().into_response_partial()
+}
+
+type ByName = BTreeMap<(Option<String>, String), (ObjectMeta, Unreadable)>;
+
+/// The unreadable objects of one watch. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Unreadables(Arc<RwLock<ByName>>);
+
+impl Unreadables {
+    /// The first whose metadata matches.
+    pub(crate) fn find(&self, matches: impl Fn(&ObjectMeta) -> bool) -> Option<Unreadable> {
+        self.0
+            .read()
+            .values()
+            .find(|(metadata, _)| matches(metadata))
+            .map(|(_, error)| error.clone())
+    }
+}
+
+/// Turns the events of one watcher into those of its view.
+struct Reader<K: Resource, T> {
+    resource: K::DynamicType,
+    keep: Keep<K, T>,
+    shown: Unreadables,
+    /// Like a store, the set changes to a listing only when that is complete.
+    listed: ByName,
+}
+
+impl<K: Resource + DeserializeOwned, T> Reader<K, T> {
+    fn follow(&mut self, event: Event<Readable<K>>) -> Event<T> {
+        let shown = self.shown.clone();
+        let mut shown = shown.0.write();
+        match event {
+            Event::Init => {
+                self.listed.clear();
+                Event::Init
+            }
+            Event::InitApply(object) => {
+                let parsed = Self::read(&self.resource, &object, &mut self.listed);
+                Event::InitApply((self.keep)(parsed, object))
+            }
+            Event::InitDone => {
+                *shown = std::mem::take(&mut self.listed);
+                Event::InitDone
+            }
+            Event::Apply(object) => {
+                let parsed = Self::read(&self.resource, &object, &mut shown);
+                Event::Apply((self.keep)(parsed, object))
+            }
+            Event::Delete(object) => {
+                shown.remove(&(object.namespace(), object.name_any()));
+                Event::Delete((self.keep)(object.read_with(&self.resource).ok(), object))
+            }
+        }
+    }
+
+    fn read(resource: &K::DynamicType, object: &Readable<K>, failed: &mut ByName) -> Option<K> {
+        let name = (object.namespace(), object.name_any());
+        let was_readable = failed.remove(&name).is_none();
+        let error = match object.read_with(resource) {
+            Ok(parsed) => return Some(parsed),
+            Err(error) => error,
+        };
+        if was_readable {
+            tracing::warn!(%error, next = error.next(), "an object is unreadable");
+        }
+        let metadata = ObjectMeta {
+            annotations: None,
+            ..object.meta().clone()
+        };
+        failed.insert(name, (metadata, error));
+        None
+    }
+}
+
+/// Makes a new watcher of these objects with each call, for [`super::Refusals::watch`].
+pub(crate) fn watchers<K, T>(
+    api: Api<Readable<K>>,
+    resource: K::DynamicType,
+    config: watcher::Config,
+    keep: Keep<K, T>,
+    unreadables: Unreadables,
+) -> impl Fn() -> BoxStream<'static, Result<Event<T>, watcher::Error>>
+where
+    K: Resource<DynamicType: Clone> + DeserializeOwned + 'static,
+    T: 'static,
+{
+    move || {
+        let mut reader = Reader {
+            resource: resource.clone(),
+            keep,
+            shown: unreadables.clone(),
+            listed: ByName::new(),
+        };
+        watcher::watcher(api.clone(), config.clone())
+            .map_ok(move |event| reader.follow(event))
+            .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::Pod;
+
+    use super::*;
+
+    #[test]
+    fn an_unreadable_object_stays_in_the_view_and_is_known_as_such() {
+        let pod = |year: u32| -> Readable<Pod> {
+            let status = format!(r#"{{"startTime":"{year}-12-31T23:59:59Z"}}"#);
+            serde_json::from_str(&format!(
+                r#"{{"metadata":{{"name":"a"}},"status":{status}}}"#
+            ))
+            .unwrap()
+        };
+        let mut reader = Reader {
+            resource: (),
+            keep: or_stand_in::<Pod>,
+            shown: Unreadables::default(),
+            listed: ByName::new(),
+        };
+        for (step, (event, is_unreadable)) in [
+            (Event::Apply(pod(9999)), true),
+            (Event::Apply(pod(2026)), false),
+            (Event::Init, false),
+            (Event::InitApply(pod(9999)), false),
+            (Event::InitDone, true),
+            (Event::Init, true),
+            (Event::InitDone, false),
+            (Event::Apply(pod(9999)), true),
+            (Event::Delete(pod(9999)), false),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            if let Event::Apply(pod) | Event::InitApply(pod) | Event::Delete(pod) =
+                reader.follow(event)
+            {
+                assert_eq!(pod.name_any(), "a");
+            }
+            let found = reader.shown.find(|_| true);
+            assert_eq!(found.is_some(), is_unreadable, "step {step}");
+        }
+    }
+}
