@@ -530,6 +530,7 @@ where
         let listed = Listed {
             kind: T::plural(&resource).into_owned(),
             namespace: namespace.clone(),
+            has_users_selector: false,
             first,
         };
         tasks.spawn(follow(

@@ -39,6 +39,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     for (cluster, words) in STALLED {
         println!("  {}", is_stalled(test_cluster, cluster, words).await?);
     }
+    an_invalid_selector_is_named(test_cluster).await?;
     many_clusters::delete_an_owner(test_cluster).await?;
     the_plugin_goes_on(test_cluster).await?;
 
@@ -222,6 +223,15 @@ async fn is_stalled(test_cluster: &TestCluster, cluster: &str, words: &str) -> R
         Ok(Some(said))
     })
     .await
+}
+
+/// The CRD does not check label keys, and the API server refuses to list pods by this one.
+async fn an_invalid_selector_is_named(test_cluster: &TestCluster) -> Result<()> {
+    let owners = json!({"selector": {"matchLabels": {"my app": "a"}}, "port": 80});
+    create_cluster(test_cluster, "spaced", json!({"owners": owners})).await?;
+    let message = expect::condition(test_cluster, "spaced", "Stalled", "InvalidSpec").await?;
+    ensure!(message.contains("owners.selector"), "{message}");
+    fixture::delete_cluster(test_cluster, "spaced").await
 }
 
 async fn the_plugin_goes_on(test_cluster: &TestCluster) -> Result<()> {

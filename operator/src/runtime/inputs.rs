@@ -56,10 +56,11 @@ impl Sources {
             (self.selected, self.selection) = (None, None);
             return Ok(());
         };
-        let selector = owners::selector_of(spec).map_err(|error| {
+        let invalid = |error: String| {
             let mistake = format!("owners.selector cannot be read: {error}");
             Error::in_spec(reasons::INVALID_SPEC, id, &mistake)
-        })?;
+        };
+        let selector = owners::selector_of(spec).map_err(invalid)?;
         if !self
             .selected
             .as_ref()
@@ -68,7 +69,8 @@ impl Sources {
             self.selected = Some(start_view(context, id, &selector));
             self.selection = Some(Selection::default());
         }
-        Ok(())
+        let mistake = self.selected.as_ref().and_then(SelectedView::mistake);
+        mistake.map(invalid).map_or(Ok(()), Err)
     }
 
     /// The routers, if the spec asks for some. It watches them from the first call on.

@@ -9,12 +9,14 @@ use crate::children::ROUTER_KINDS;
 use super::refusals::refusal;
 
 /// How the first listing of a kind went.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Listing {
     /// No answer yet.
     Awaited,
     /// The API server refuses the listing; the operator keeps asking.
     Refused,
+    /// The API server cannot parse the selector, and says why.
+    Invalid(String),
     /// The listing is there.
     Complete,
 }
@@ -25,6 +27,8 @@ pub(super) struct Listed {
     pub(super) kind: String,
     /// `None` is all namespaces.
     pub(super) namespace: Option<String>,
+    /// The selector comes from a spec, so a mistake in it stalls only that cluster.
+    pub(super) has_users_selector: bool,
     pub(super) first: watch::Sender<Listing>,
 }
 
@@ -44,6 +48,14 @@ impl Listed {
     /// A listing or a watch failed; the watcher tries again by itself.
     pub(super) fn failed(&self, error: &watcher::Error) {
         let (kind, namespace) = (&self.kind, &self.namespace);
+        if let watcher::Error::InitialListFailed(kube::Error::Api(status)) = error
+            && status.code == 400
+            && self.has_users_selector
+        {
+            self.first
+                .send_replace(Listing::Invalid(status.message.clone()));
+            return;
+        }
         if refusal(error).is_none() {
             if matches!(error, watcher::Error::InitialListFailed(_)) {
                 return tracing::error!(

@@ -56,6 +56,7 @@ impl SelectedView {
         let listed = Listed {
             kind: "selected pods".to_owned(),
             namespace: Some(namespace.to_owned()),
+            has_users_selector: true,
             first,
         };
 
@@ -85,6 +86,15 @@ impl SelectedView {
     #[must_use]
     pub fn is_for(&self, selector: &Selector) -> bool {
         self.selector == selector.to_string()
+    }
+
+    /// What the API server finds wrong with the selector, such as an invalid label.
+    #[must_use]
+    pub fn mistake(&self) -> Option<String> {
+        match &*self.listing.borrow() {
+            Listing::Invalid(message) => Some(message.clone()),
+            _ => None,
+        }
     }
 
     /// A pod of which the view has only a stand-in.

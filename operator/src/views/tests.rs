@@ -97,6 +97,7 @@ async fn a_new_listing_wakes_every_cluster_because_objects_may_have_vanished() {
     let listed = Listed {
         kind: "pods".into(),
         namespace: None,
+        has_users_selector: false,
         first: watch::Sender::new(Listing::Complete),
     };
     let events = [watcher::Event::<Pod>::Init, watcher::Event::InitDone];
