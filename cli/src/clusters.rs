@@ -179,10 +179,11 @@ pub async fn each<T>(
     reads.try_collect().await
 }
 
-/// The records in force of one cluster: they name each member and each slot once.
+/// The records in force of one cluster: they name each member and each slot once. If one is
+/// unreadable, there are none, and the user is warned.
 ///
 /// # Errors
-/// If they cannot be read.
+/// If they cannot be listed.
 pub async fn records(
     connection: &Connection,
     cluster: &GossipCluster,
@@ -196,7 +197,9 @@ pub async fn records(
     let can_i = format!("list gossipcells.slotmesh.dev -n {namespace}");
     let listed = connection.call(&what, &can_i, cells.list(&of_cluster));
     let records: Result<_, _> = listed.await?.iter().map(Readable::read).collect();
-    Ok(in_force(records?))
+    // A part of the records could name owners that the rest has replaced.
+    let records = records.inspect_err(|error| connection.warn(error));
+    Ok(in_force(records.unwrap_or_default()))
 }
 
 /// Namespace and name of a cluster.

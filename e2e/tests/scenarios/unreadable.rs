@@ -238,6 +238,7 @@ async fn the_plugin_goes_on(test_cluster: &TestCluster) -> Result<()> {
     let kubeconfig = test_cluster.plane.kubeconfig();
     for (command, code, words) in [
         (&["status", "-A"][..], 1, [NAME, "huge"]),
+        (&["status", "-A", "-o", "json"], 1, [NAME, "of-record"]),
         (&["status", "huge"], 1, ["Unreadable", "256"]),
         (&["doctor"], 1, ["default/huge", "default/newer"]),
         (&["locate", "key", "-g", NAME], 0, [NAME, "SLOT"]),

@@ -3,8 +3,9 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
+use serde_json::value::RawValue;
 
-use super::{Readable, Unreadable};
+use super::{Readable, SPEC_BYTES_MAX, Unreadable};
 use crate::conditions::{reasons, types};
 use crate::{GossipCluster, GossipClusterSpec, GossipClusterStatus, OwnersSpec};
 
@@ -14,7 +15,9 @@ impl Readable<GossipCluster> {
     #[must_use]
     pub fn into_stand_in(self) -> GossipCluster {
         let owners = self
-            .part(&["spec", "owners", "selector"])
+            .part::<Box<RawValue>>(&["spec", "owners", "selector"])
+            .filter(|text| text.get().len() <= SPEC_BYTES_MAX)
+            .and_then(|text| serde_json::from_str(text.get()).ok())
             .map(|selector| OwnersSpec {
                 selector,
                 port: IntOrString::default(),

@@ -1,6 +1,6 @@
-//! The pinned upgrade of `docs/upgrading.md`. While the chart pins the earlier commit's image, agents
-//! and routers keep their pods, and the status names the settings that they lack. Then the cluster
-//! tries the new image, and visitors keep their pods. Unpinning replaces nothing again.
+//! The pinned upgrade of `docs/upgrading.md`. While the chart pins the earlier commit's image,
+//! agents and routers keep their pods, and the status names the settings that they lack. Then the
+//! cluster tries the new image, and visitors keep their pods. Unpinning replaces nothing again.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
