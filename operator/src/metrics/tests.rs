@@ -96,7 +96,8 @@ fn the_page_lists_every_metric() {
             family.name(),
             kind(family),
             match family.name() {
-                // Its labels have no fixed values.
+                // Their labels have no fixed values.
+                "slotmesh_operator_failing_lists" => "`kind`".into(),
                 "slotmesh_cluster_packet_loss_ratio" =>
                     "`from_node`, `from_zone`, `to_node`, `to_zone`".into(),
                 _ => labels(family),
