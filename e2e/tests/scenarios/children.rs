@@ -190,7 +190,12 @@ async fn a_paused_cluster_is_left_alone(test_cluster: &TestCluster) -> Result<()
     next["cells"] = json!({"maxMembers": 100});
     test_cluster.apply_cluster("kept", &next).await?;
     test_cluster.return_operators(&operators)?;
-    let message = condition(test_cluster, "kept", "Reconciling", "SpecNotApplied").await?;
+    // Until it has read the records, it says only that.
+    let message = wait::until("the next leader to name the pause", DEADLINE, async || {
+        let message = condition(test_cluster, "kept", "Reconciling", "SpecNotApplied").await?;
+        Ok(Some(message).filter(|message| message.contains("spec.paused")))
+    })
+    .await?;
     let is_right = message.contains("DaemonSet kept-agent") && !message.contains("Service");
     ensure!(is_right, "{message}");
     let set = get(test_cluster, "daemonset", "kept-agent").await?;
