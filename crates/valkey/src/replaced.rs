@@ -22,7 +22,7 @@
 //! without the server's part in it.
 //!
 //! Behind a partition nobody can be asked. Valkey stops a primary that reaches no majority of the
-//! primaries, but a single one is its own majority. See [`behind_partition`].
+//! primaries, but a single one is its own majority. See `behind_partition`.
 
 use std::net::SocketAddr;
 
