@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_map::identity::{Epoch, Uid};
-use slotmesh_map::map::Map;
+use slotmesh_map::map::{Map, WIRE_VERSION};
 use slotmesh_mesh::packet_loss::LossyPlace;
 use slotmesh_mesh::server_reports::{Loss, ServerProblem};
 pub use slotmesh_planner::driver::{RecordFailure, RecordList, RecordVersion, Recorded};
@@ -260,7 +260,10 @@ impl CellStatus {
     /// their replacements could not join.
     #[must_use]
     pub fn holds_workloads(&self) -> bool {
-        self.phase == CellPhase::Starting || !self.planner.unconfirmed_agents.is_empty()
+        self.phase == CellPhase::Starting
+            || self
+                .maps()
+                .any(|map| map.protocol.wire_version < WIRE_VERSION)
     }
 
     /// The gravest cause for which the operator refuses to plan. Its message names the others.
