@@ -23,9 +23,9 @@ use kube::runtime::Controller;
 use kube::runtime::controller::Action;
 use kube::runtime::reflector::{ObjectRef, Store};
 use parking_lot::Mutex;
-use slotmesh_api::GossipCluster;
 use slotmesh_api::conditions::reasons;
 use slotmesh_api::readable::Unreadable;
+use slotmesh_api::{Compact, GossipCluster};
 use slotmesh_map::identity::Uid;
 use tokio::sync::Semaphore;
 
@@ -49,12 +49,17 @@ const CONCURRENCY: usize = 8;
 /// A reconcile that takes longer no longer counts towards [`CONCURRENCY`]. Otherwise a few clusters
 /// whose calls hang, as behind a broken admission webhook, would hold up all others.
 const SLOW: Duration = Duration::from_secs(2);
+/// An apply holds several trees of a child, together about 80 times the size of its `podOverrides`.
+/// So clusters with more than this are reconciled one at a time, however long that takes.
+const LARGE_OVERRIDES_BYTES: usize = 16 * 1024;
 
 /// What all reconciles share.
 struct Reconciler {
     context: Arc<Context>,
     reports: Reports,
     permits: Semaphore,
+    /// Held while a cluster with large overrides is reconciled.
+    large_turn: Semaphore,
     /// A reconcile takes its cluster's entry out, and puts it back at its end.
     memories: Mutex<BTreeMap<Uid, Memory>>,
 }
@@ -77,6 +82,7 @@ pub async fn run(context: Arc<Context>, reports: Reports) {
         context,
         reports,
         permits: Semaphore::new(CONCURRENCY),
+        large_turn: Semaphore::new(1),
         memories: Mutex::default(),
     });
     // With `watchNamespaces`, each namespace has a store of its own.
@@ -130,6 +136,11 @@ async fn reconcile(
     let Some(id) = ClusterId::of(&cluster) else {
         return Ok(Action::await_change());
     };
+    let _turn = if has_large_overrides(&cluster) {
+        Some(reconciler.large_turn.acquire().await)
+    } else {
+        None
+    };
     let permit = reconciler.permits.acquire().await;
     // A deleted cluster of the same name has to give up its series before this one gets them.
     reconciler.forget_deleted_clusters();
@@ -152,6 +163,14 @@ async fn reconcile(
     };
     reconciler.memories.lock().insert(id.uid, memory);
     result
+}
+
+fn has_large_overrides(cluster: &GossipCluster) -> bool {
+    let spec = &cluster.spec;
+    let of_agents = spec.agent.iter().flat_map(|agent| &agent.pod_overrides);
+    let of_routers = spec.router.iter().flat_map(|router| &router.pod_overrides);
+    let bytes: usize = of_agents.chain(of_routers).map(Compact::bytes).sum();
+    bytes > LARGE_OVERRIDES_BYTES
 }
 
 fn error_policy(_: Arc<GossipCluster>, _: &Error, _: Arc<Reconciler>) -> Action {

@@ -10,6 +10,12 @@ use serde_json::Value;
 pub struct Compact(Arc<str>);
 
 impl Compact {
+    /// The size of the text.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
     /// The value as a tree.
     #[must_use]
     pub fn expand(&self) -> Value {
