@@ -173,7 +173,7 @@ impl Records {
                 self.maps.insert(map.cell.clone(), map);
             }
         }
-        if self.faults.is_empty() && !self.unclaimed().is_empty() {
+        if self.faults.is_empty() && (!self.unclaimed().is_empty() || self.lacks_merge_target()) {
             for cell in self.named() {
                 if !self.maps.contains_key(&cell) {
                     let message = gone(settings, &format!("the GossipCell {cell}"));
@@ -193,6 +193,23 @@ impl Records {
         for part in parts.filter(|part| !self.maps.contains_key(&part.cell)) {
             self.contested.insert(part.cell.clone(), now + LATE_WRITES);
         }
+    }
+
+    /// Whether a cell merges into one whose record somebody else has deleted. An operator deletes
+    /// one only when the cell has successors, and these no longer name it.
+    fn lacks_merge_target(&self) -> bool {
+        self.current().any(|old| match old.delegation.as_slice() {
+            [target] if !self.maps.contains_key(&target.cell) => self
+                .current()
+                .filter(|map| map.delegation.is_empty())
+                .all(|map| map.knows_cell(&target.cell)),
+            _ => false,
+        })
+    }
+
+    /// Whether the record of a cell is missing or unusable, although it is needed.
+    pub(crate) fn is_lost(&self, cell: &str) -> bool {
+        self.faults.contains_key(cell) && !self.maps.contains_key(cell)
     }
 
     /// The cells that directories name.

@@ -65,7 +65,16 @@ pub(super) fn absorb(draft: &mut Draft, old: &Arc<Map>) {
 
 /// Cancels a merge that cannot complete because another operator has retired the target cell at the
 /// same time. If cells merge into each other in a cycle, only the first by name cancels.
+///
+/// A target whose record is lost may have completed the merge, so the slots must not be taken back.
 pub(super) fn call_off(records: &Records, old: &Map) -> Option<Map> {
+    if old
+        .delegation
+        .iter()
+        .any(|target| records.is_lost(&target.cell))
+    {
+        return None;
+    }
     let successor = |map: &&Map| match map.delegation.as_slice() {
         [part] if !has_ended(records, &part.cell) => records.get(&part.cell).map(AsRef::as_ref),
         _ => None,

@@ -226,3 +226,8 @@ fn a_late_write_does_not_bring_back_a_cell_that_was_split_again() {
         assert_eq!(cluster.settle(), Ok(()), "after {after_writes} writes");
     }
 }
+
+#[test]
+fn a_merge_is_not_called_off_when_the_record_of_its_target_is_lost() {
+    assert_eq!(live(Setup::random(1_015_274), false).violation, None);
+}
