@@ -4,8 +4,7 @@
 #
 # - `timeout`: a lost node sends no reset, and redis-cli itself waits for its answer for ever.
 # - It knows only the one address that it is given, so after an error the next seed has its turn.
-cli=$(command -v redis-cli || command -v valkey-cli)
-ask() { timeout 0.5 "$cli" -c -h "${seed%:*}" -p "${seed##*:}" "$@" 2>&1; }
+ask() { timeout 0.5 usr/bin/redis-cli -c -h "${seed%:*}" -p "${seed##*:}" "$@" 2>&1; }
 while :; do
   for seed in $(echo "$1" | tr , ' '); do
     while

@@ -97,16 +97,17 @@ pub const ALL: [StockClient; 7] = [
         build: "cargo build --quiet --target-dir target",
         start: "target/debug/slotmesh-e2e-redis-rs",
     },
-    // Where the tool is missing, it comes from Debian's packages.
+    // Where the tool is missing, it comes from Debian's packages. Either way it ends up in the
+    // client's folder, because a later run may have another PATH.
     StockClient {
         name: "redis-cli",
         needs: "redis-cli or valkey-cli on PATH, or apt-get",
         sources: sources!("redis-cli": "client.sh"),
-        build: "command -v redis-cli || command -v valkey-cli || { \
-            apt-get -q download redis-tools libjemalloc2 liblzf1 \
-            && for package in *.deb; do dpkg-deb -x $package . || exit; done; }",
-        start: "env PATH=\"$PATH:$PWD/usr/bin\" LD_LIBRARY_PATH=\"$(echo \"$PWD\"/usr/lib/*)\" sh \
-                client.sh",
+        build: "if cli=$(command -v redis-cli || command -v valkey-cli); then \
+            mkdir -p usr/bin && ln -s \"$cli\" usr/bin/redis-cli; \
+            else apt-get -q download redis-tools libjemalloc2 liblzf1 \
+            && for package in *.deb; do dpkg-deb -x $package . || exit; done; fi",
+        start: "env LD_LIBRARY_PATH=\"$(echo \"$PWD\"/usr/lib/*)\" sh client.sh",
     },
 ];
 
