@@ -313,7 +313,7 @@ bench-router: build ## measure the router beside nginx and HAProxy, about 60 min
 	@$(WITH_BASE) $(E2E) bench router $(ARGS)
 
 bench-balance: build ## measure how slots and skewed load are divided, about 9 min (ARGS as above; BASE=0.7.0 measures the part skewed for that commit too)
-	@$(CARGO) build --release --locked $(PROGRAMS) -p slotmesh-sim --bin autoscaler-day --bin skewed-load
+	@$(CARGO) build --release --locked $(PROGRAMS) -p slotmesh-sim --bin autoscaler-day --bin cascades --bin skewed-load
 	@export SIMULATOR=skewed-load; $(WITH_BASE) $(E2E) bench balance $(ARGS)
 
 bench-valkey: build ## measure what stock clients of a Valkey cluster notice, with and without replicas, about 23 min (ARGS as above)

@@ -12,6 +12,7 @@
 mod agenda;
 mod agents;
 mod calls;
+pub mod cascades;
 pub mod day;
 mod gossip;
 mod incidents;

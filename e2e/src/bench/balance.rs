@@ -30,6 +30,12 @@ pub(super) const TABLE: Table = Table {
             |report, _| Box::pin(simulated::measure(report, "skewed-load", Release::all())),
         ),
         Part::new(
+            "cascades",
+            "simulated pods that get sick from load, beside a Service and Envoy's ring hash",
+            3,
+            |report, _| Box::pin(simulated::measure(report, "cascades", [Release::Ours])),
+        ),
+        Part::new(
             "live",
             "the same skewed requests through the router and through nginx's hash",
             4,

@@ -21,6 +21,7 @@ use slotmesh_mesh::time::Instant;
 use slotmesh_planner::{CAPACITY_DEFAULT, Readiness};
 use slotmesh_valkey::Findings;
 
+use super::load::MeasuredLoad;
 use super::{Defect, Link, Setup, Store};
 
 /// Kubelets and controllers act at this pace.
@@ -86,8 +87,11 @@ pub(super) struct Pod {
     pub(super) server_id: Option<ServerId>,
     /// That server is a replica with a whole copy.
     pub(super) has_synced: bool,
-    /// It was replaced, or has been blocked for a while.
+    /// It is overloaded, or is a Valkey server that was replaced or has been blocked for a while.
     pub(super) fails_readiness_probe: bool,
+    pub(super) fails_agents_probe: bool,
+    /// Set where requests are simulated. Otherwise it reports a steady load.
+    pub(super) measured_load: Option<MeasuredLoad>,
     /// Where slots in use stay, and in a store: when it first terminated or was drained, and when
     /// its grace period ends.
     pub(super) leaving_since: Option<Instant>,
@@ -118,7 +122,7 @@ impl Pod {
         match (self.running_since, self.defect) {
             (None, _) => ProbeState::Refuses,
             (_, Some(Defect::Hangs)) => ProbeState::Silent,
-            _ if self.findings.is_frozen => ProbeState::Silent,
+            _ if self.findings.is_frozen || self.fails_agents_probe => ProbeState::Silent,
             _ => ProbeState::Answers,
         }
     }
@@ -334,6 +338,14 @@ impl Kubernetes {
             self.signals
                 .extend(pod.is_agent.then_some((uid, Signal::Kill)));
             self.changed(now);
+        }
+    }
+
+    /// Ends a process, and starts the next one after that time.
+    pub(super) fn crash(&mut self, now: Instant, uid: Uid, backoff: Duration) {
+        self.end_process(now, uid);
+        if let Some(pod) = self.pods.get_mut(&uid) {
+            pod.starts_at = now + backoff;
         }
     }
 

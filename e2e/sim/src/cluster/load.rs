@@ -18,6 +18,14 @@ const USUAL: u64 = 1000;
 pub(super) const BUSY: u64 = 3000;
 const BUSY_SLOTS: u16 = 1024;
 
+/// The load that simulated requests cause in one pod.
+#[derive(Clone, Debug)]
+pub(super) struct MeasuredLoad {
+    /// That of single slots, by their numbers.
+    pub(super) slots: Vec<(u16, u64)>,
+    pub(super) others: u64,
+}
+
 fn busy(slots: &SlotSet) -> SlotSet {
     slots.intersection(&SlotSet::full().lowest(BUSY_SLOTS))
 }
@@ -32,7 +40,11 @@ pub(super) fn report(kubernetes: &Kubernetes, member: &Member) -> LoadReport {
         |pod: &Pod| pod.state() == ProbeState::Answers && pod.defect != Some(Defect::ReportsNoLoad);
     let mut report = LoadReport::default();
     for owner in member.owners.iter().filter(|owner| !owner.slots.is_empty()) {
-        if kubernetes.pods.get(&owner.uid).is_some_and(reports) {
+        let pod = kubernetes.pods.get(&owner.uid);
+        if let Some(measured) = pod.and_then(|pod| pod.measured_load.as_ref()) {
+            report.slots.extend(&measured.slots);
+            report.owners.push((owner.uid, measured.others));
+        } else if pod.is_some_and(reports) {
             let room = limits::LOAD_SLOTS_MAX - report.slots.len();
             let named = busy(&owner.slots).lowest(u16::try_from(room).unwrap_or(0));
             report

@@ -232,6 +232,8 @@ impl Kubernetes {
             server_id: None,
             has_synced: false,
             fails_readiness_probe: false,
+            fails_agents_probe: false,
+            measured_load: None,
             leaving_since: None,
             ends_at: None,
             deleted_at: None,
