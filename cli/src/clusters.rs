@@ -20,7 +20,7 @@ const AT_ONCE: usize = 8;
 /// A cluster as it was listed.
 #[derive(Clone, Debug)]
 pub struct Listed {
-    /// With an error, only a stand-in whose conditions report it.
+    /// With an error, only a placeholder whose conditions report it.
     pub cluster: GossipCluster,
     pub error: Option<Unreadable>,
 }
@@ -33,7 +33,7 @@ impl From<Readable<GossipCluster>> for Listed {
                 error: None,
             },
             Err(error) => {
-                let mut cluster = object.into_stand_in();
+                let mut cluster = object.into_placeholder();
                 let conditions = error.conditions(&cluster, jiff::Timestamp::now());
                 cluster.status.get_or_insert_default().conditions = conditions;
                 Self {

@@ -183,8 +183,8 @@ async fn run_steps(
     memory: &mut Memory,
 ) -> Result<Action, Error> {
     let context = &*reconciler.context;
-    if let Some((stand_in, error)) = context.views.unreadable_cluster(id) {
-        return report_unreadable(context, &stand_in, id, &error, memory).await;
+    if let Some((placeholder, error)) = context.views.unreadable_cluster(id) {
+        return report_unreadable(context, &placeholder, id, &error, memory).await;
     }
     // The cluster may have changed while this reconcile waited for its permit.
     let current = || {
@@ -271,13 +271,13 @@ async fn run_steps(
 
 async fn report_unreadable(
     context: &Context,
-    stand_in: &GossipCluster,
+    placeholder: &GossipCluster,
     id: &ClusterId,
     error: &Unreadable,
     memory: &mut Memory,
 ) -> Result<Action, Error> {
-    notices::failed(context, stand_in, id, &error.into(), &mut memory.notices).await;
-    let status = status::unreadable::report(context, stand_in, id, error)
+    notices::failed(context, placeholder, id, &error.into(), &mut memory.notices).await;
+    let status = status::unreadable::report(context, placeholder, id, error)
         .await
         .map_err(|error| {
             tracing::warn!(cluster = %id, %error, "the status was not written");

@@ -51,7 +51,7 @@ pub use ended::EndedPods;
 pub use join_service::{JoinService, ServiceName};
 use listing::{Listed, Listing};
 pub use node_labels::{AgentLabel, NodeLabels, NodeTraits};
-use reading::{Keep, Unreadables, or_stand_in, watchers};
+use reading::{Keep, Unreadables, or_placeholder, watchers};
 pub use records::Records;
 pub use refusals::{Refusals, Subject};
 pub use selected::SelectedView;
@@ -108,7 +108,7 @@ where
             .collect()
     }
 
-    /// The first object with matching metadata of which the view has only a stand-in.
+    /// The first object with matching metadata of which the view has only a placeholder.
     fn unreadable(&self, matches: impl Fn(&ObjectMeta) -> bool) -> Option<Unreadable> {
         self.parts
             .iter()
@@ -160,7 +160,7 @@ pub struct ViewConfig {
 /// The views; dropping them ends the watches.
 #[derive(Debug)]
 pub struct Views {
-    /// Every cluster, or its stand-in. To act on one, use [`Views::live_cluster`].
+    /// Every cluster, or its placeholder. To act on one, use [`Views::live_cluster`].
     pub clusters: View<GossipCluster>,
     /// Pods of agents.
     pods: View<Pod>,
@@ -236,14 +236,14 @@ impl Views {
         let clusters = view(
             &mut tasks,
             Watched::new(scope, client, large, |parsed, text| {
-                parsed.unwrap_or_else(|| Readable::into_stand_in(text))
+                parsed.unwrap_or_else(|| Readable::into_placeholder(text))
             }),
             refusals,
             cluster_name,
         );
         let config = of_agents.clone().page_size(PODS_PER_PAGE);
         let mut of_pods = Watched::new(scope, client, config, |parsed, text| {
-            let mut pod = or_stand_in(parsed, text);
+            let mut pod = or_placeholder(parsed, text);
             trim_pod(&mut pod);
             pod
         });
@@ -281,9 +281,9 @@ impl Views {
                 is_optional: true,
                 ..Subject::new("nodes", None)
             };
-            // A stand-in counts as a working node, so that no pod loses slots for it. The mesh
+            // A placeholder counts as a working node, so that no pod loses slots for it. The mesh
             // still detects its death.
-            let (api, keep) = (Api::all(client.clone()), or_stand_in::<Node>);
+            let (api, keep) = (Api::all(client.clone()), or_placeholder::<Node>);
             let start = watchers(api, (), everything, keep, Unreadables::default());
             let stream = refusals.watch(subject, start);
             tasks.spawn(nodes::follow(
@@ -337,14 +337,14 @@ impl Views {
             .filter(|_| self.unreadable_cluster(id).is_none())
     }
 
-    /// The stand-in of the cluster with that UID, if it is unreadable and not being deleted.
+    /// The placeholder of the cluster with that UID, if it is unreadable and not being deleted.
     #[must_use]
     pub fn unreadable_cluster(&self, id: &ClusterId) -> Option<(Arc<GossipCluster>, Unreadable)> {
-        let stand_in = self.staying_cluster(id)?;
+        let placeholder = self.staying_cluster(id)?;
         let error = self
             .clusters
-            .unreadable(|metadata| metadata.uid == stand_in.metadata.uid)?;
-        Some((stand_in, error))
+            .unreadable(|metadata| metadata.uid == placeholder.metadata.uid)?;
+        Some((placeholder, error))
     }
 
     /// An agent's pod or a child of the cluster that cannot be read.

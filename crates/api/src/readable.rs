@@ -4,7 +4,7 @@
 //! too deeply, or with a time in the year 9999. In a typed list or watch, one such object would
 //! hide all others. So every list and watch asks for [`Readable`], which any object fits.
 
-mod stand_in;
+mod placeholder;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -15,7 +15,7 @@ use slotmesh_map::identity::Uid;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::marks::ReadyPod;
-use crate::views::reading::{Unreadables, or_stand_in, watchers};
+use crate::views::reading::{Unreadables, or_placeholder, watchers};
 use crate::views::{PODS_PER_PAGE, WATCH_SECONDS};
 
 type ByUid = HashMap<Uid, Arc<ReadyPod>>;
@@ -34,9 +34,9 @@ impl ReadyPods {
         let config = config.page_size(PODS_PER_PAGE).labels_from(selector);
         let pods = Arc::new(Mutex::default());
         let (shown, mut listed) = (pods.clone(), ByUid::new());
-        // A stand-in is not Ready, so an unreadable pod is left to Kubernetes.
+        // A placeholder is not Ready, so an unreadable pod is left to Kubernetes.
         let events =
-            watchers(api, (), config, or_stand_in, Unreadables::default())().default_backoff();
+            watchers(api, (), config, or_placeholder, Unreadables::default())().default_backoff();
         let follow = events.for_each(move |event| {
             match event {
                 Ok(event) => apply(event, &mut shown.lock(), &mut listed),

@@ -105,7 +105,7 @@ impl Sources {
     }
 
     /// The cluster's pods as the views show them now. `None` until the selected pods are listed,
-    /// and while something is unreadable, because the planner would take its stand-in for dead.
+    /// and while something is unreadable, because the planner would take its placeholder for dead.
     pub(super) fn inventory(
         &mut self,
         context: &Context,

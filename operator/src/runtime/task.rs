@@ -42,9 +42,9 @@ pub(super) async fn run(
 ) {
     loop {
         // An unreadable cluster runs as without an operator: its keys, children and records stay.
-        while let Some((stand_in, error)) = context.views.unreadable_cluster(&id) {
+        while let Some((placeholder, error)) = context.views.unreadable_cluster(&id) {
             let report = TaskReport {
-                generation: stand_in.metadata.generation,
+                generation: placeholder.metadata.generation,
                 error: Some(Error::from(&error)),
                 ..TaskReport::default()
             };

@@ -1,6 +1,6 @@
 //! Parses the objects of a watch one by one.
 //!
-//! An object that cannot be parsed stays in its view, as a stand-in with its metadata, because a
+//! An object that cannot be parsed stays in its view, as a placeholder with its metadata, because a
 //! missing object would count as deleted. [`Unreadables`] says which objects those are, so that
 //! their clusters wait instead of acting on them.
 
@@ -20,11 +20,11 @@ use slotmesh_api::readable::{Readable, Unreadable};
 pub(crate) type Keep<K, T> = fn(Option<K>, Readable<K>) -> T;
 
 /// Keeps the object, or else one that has only its metadata.
-pub(crate) fn or_stand_in<K: Resource + Default>(parsed: Option<K>, object: Readable<K>) -> K {
+pub(crate) fn or_placeholder<K: Resource + Default>(parsed: Option<K>, object: Readable<K>) -> K {
     parsed.unwrap_or_else(|| {
-        let mut stand_in = K::default();
-        *stand_in.meta_mut() = object.into_metadata();
-        stand_in
+        let mut placeholder = K::default();
+        *placeholder.meta_mut() = object.into_metadata();
+        placeholder
     })
 }
 
@@ -151,7 +151,7 @@ mod tests {
         };
         let mut reader = Reader {
             resource: (),
-            keep: or_stand_in::<Pod>,
+            keep: or_placeholder::<Pod>,
             shown: Unreadables::default(),
             listed: ByName::new(),
         };

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::listing::{Listed, Listing};
-use super::reading::{Unreadables, or_stand_in, watchers};
+use super::reading::{Unreadables, or_placeholder, watchers};
 use super::{PODS_PER_PAGE, WATCH_SECONDS};
 
 /// Conditions of a pod that are read.
@@ -48,7 +48,7 @@ impl SelectedView {
             .labels_from(selector);
         let pods: Api<Readable<Pod>> = Api::namespaced(client.clone(), namespace);
         let unreadables = Unreadables::default();
-        let stream = watchers(pods, (), config, or_stand_in, unreadables.clone())()
+        let stream = watchers(pods, (), config, or_placeholder, unreadables.clone())()
             .default_backoff()
             .modify(trim)
             .reflect(writer);
@@ -97,7 +97,7 @@ impl SelectedView {
         }
     }
 
-    /// A pod of which the view has only a stand-in.
+    /// A pod of which the view has only a placeholder.
     #[must_use]
     pub fn unreadable(&self) -> Option<Unreadable> {
         self.unreadables.find(|_| true)

@@ -79,16 +79,16 @@ fn an_object_with_unreadable_metadata_still_has_a_name() {
 }
 
 #[test]
-fn a_stand_in_keeps_the_selector_and_the_times_of_conditions() {
+fn a_placeholder_keeps_the_selector_and_the_times_of_conditions() {
     let status = r#""mode":"Newer","conditions":[{"type":"Stalled","status":"True",
         "reason":"Unreadable","message":"","lastTransitionTime":"2026-01-01T00:00:00Z"}]"#;
     let object: Readable<GossipCluster> =
         serde_json::from_str(&cluster(r#""paused":true"#, status)).unwrap();
     let error = object.read().unwrap_err();
-    let stand_in = object.into_stand_in();
-    let selector = &stand_in.spec.owners.as_ref().unwrap().selector;
+    let placeholder = object.into_placeholder();
+    let selector = &placeholder.spec.owners.as_ref().unwrap().selector;
     assert_eq!(selector.match_labels.as_ref().unwrap()["app"], "web");
-    let conditions = error.conditions(&stand_in, Timestamp::UNIX_EPOCH);
+    let conditions = error.conditions(&placeholder, Timestamp::UNIX_EPOCH);
     let since = conditions
         .iter()
         .map(|condition| condition.last_transition_time.0.to_string());

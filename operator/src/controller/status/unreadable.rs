@@ -11,16 +11,16 @@ use crate::call::{self, CallError};
 use crate::context::Context;
 use crate::interface::ClusterId;
 
-/// Writes the conditions unless the stand-in shows them already, and returns the status.
+/// Writes the conditions unless the placeholder shows them already, and returns the status.
 pub(in crate::controller) async fn report(
     context: &Context,
-    stand_in: &GossipCluster,
+    placeholder: &GossipCluster,
     id: &ClusterId,
     error: &Unreadable,
 ) -> Result<GossipClusterStatus, CallError> {
-    let before = stand_in.status.clone().unwrap_or_default();
+    let before = placeholder.status.clone().unwrap_or_default();
     let status = GossipClusterStatus {
-        conditions: error.conditions(stand_in, jiff::Timestamp::now()),
+        conditions: error.conditions(placeholder, jiff::Timestamp::now()),
         ..before.clone()
     };
     if status == before {
@@ -28,19 +28,19 @@ pub(in crate::controller) async fn report(
     }
     let clusters: Api<Readable<GossipCluster>> =
         Api::namespaced(context.client.clone(), &id.namespace);
-    // The stand-in lacks the fields of a later release, and that release needs them again.
+    // The placeholder lacks the fields of a later release, and that release needs them again.
     let stored = call::with_timeout(clusters.get(&id.name)).await?;
     let mut fields: Map<String, Value> = stored.part(&["status"]).unwrap_or_default();
     fields.insert("conditions".into(), json!(status.conditions));
     fields.insert(
         "observedGeneration".into(),
-        json!(stand_in.metadata.generation),
+        json!(placeholder.metadata.generation),
     );
     // An update of the status needs no spec.
     let update = json!({
         "apiVersion": GossipCluster::api_version(&()),
         "kind": GossipCluster::kind(&()),
-        "metadata": {"name": id.name, "resourceVersion": stand_in.resource_version()},
+        "metadata": {"name": id.name, "resourceVersion": placeholder.resource_version()},
         "status": fields,
     });
     let parameters = PostParams {

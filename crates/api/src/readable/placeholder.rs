@@ -13,7 +13,7 @@ impl Readable<GossipCluster> {
     /// The metadata, the status and the selector, which keeps a younger cluster from taking its
     /// pods. The rest of the spec is empty, so nothing may act on it.
     #[must_use]
-    pub fn into_stand_in(self) -> GossipCluster {
+    pub fn into_placeholder(self) -> GossipCluster {
         let owners = self
             .part::<Box<RawValue>>(&["spec", "owners", "selector"])
             .filter(|text| text.get().len() <= SPEC_BYTES_MAX)
