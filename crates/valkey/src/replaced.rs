@@ -10,7 +10,7 @@
 //! | 2 | does not hear a server of its own cluster that serves some of its slots with a higher epoch | [`Replaced::ByServer`] |
 //! | 3 | has the epoch 0, and a server that it does not know serves some of its slots, with a higher epoch or while the map gives this one none of them | [`Replaced::WithNewId`] |
 //! | 4 | is to keep some of its slots | not replaced |
-//! | 5 | has an epoch above 0, and hears all its replicas | not replaced |
+//! | 5 | has an epoch above 0, and hears all its replicas and theirs | not replaced |
 //! | 6 | has slots that the map holds for another pod's disk | [`Replaced::ByDisk`] |
 //! | 7 | has slots that the map gives to a server that it does not hear, and that a script or a pause keeps from answering | [`Replaced::ByServer`] |
 //! | 8 | any other | not replaced |
@@ -78,7 +78,11 @@ pub(crate) fn judge(desired: &Desired, survey: &Survey) -> Option<Replaced> {
     if keeps_slots {
         return None; // Row 4.
     }
-    if me.epoch > 0 && observed.replicas_of(me).all(|replica| replica.is_up) {
+    // After a takeover, a sibling that has not heard of it is still listed under the old primary.
+    let mut replicas = observed
+        .replicas_of(me)
+        .flat_map(|replica| observed.replicas_of(replica).chain([replica]));
+    if me.epoch > 0 && replicas.all(|replica| replica.is_up) {
         return None; // Row 5.
     }
     let own_name = desired.server(Some(desired.address)).map(|pod| &pod.name);

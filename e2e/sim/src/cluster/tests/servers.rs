@@ -432,3 +432,8 @@ fn a_primary_that_is_replaced_in_a_script_syncs_in_full() {
     });
     assert!(counts.torn_replicas > 0 && counts.losses == 0, "{counts:?}");
 }
+
+#[test]
+fn a_server_that_took_over_behind_a_partition_is_replaced_by_its_siblings_disk() {
+    assert_eq!(live(Setup::random(2085), false).violation, None);
+}
