@@ -345,7 +345,7 @@ impl Copies {
     }
 }
 
-/// The number of selected pods that have no address yet, or still start.
+/// The number of selected pods that have no address yet, or still start, except on lost nodes.
 fn coming_pods(facts: &Facts<'_>, cell: &JudgedCell<'_>) -> usize {
     let Some(selected) = &facts.inventory.selected else {
         return 0;
@@ -359,8 +359,10 @@ fn coming_pods(facts: &Facts<'_>, cell: &JudgedCell<'_>) -> usize {
     let starting = selected
         .pods
         .iter()
-        .filter(|(uid, pod)| pod.readiness == Readiness::NotYet && !started.contains(uid));
-    selected.pending.len() + starting.count()
+        .filter(|(uid, pod)| pod.readiness == Readiness::NotYet && !started.contains(uid))
+        .filter(|(_, pod)| !selected.lost_nodes.contains(&pod.node));
+    let pending = selected.pending.len();
+    pending.saturating_sub(selected.pending_on_lost_nodes) + starting.count()
 }
 
 /// Notes the slots that placement took from pods, with or without their keys.

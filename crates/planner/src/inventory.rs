@@ -53,6 +53,8 @@ pub struct SelectedPods {
     pub pods: BTreeMap<Uid, SelectedPod>,
     /// The names of the others: they wait for a node, a volume or an address.
     pub pending: BTreeSet<String>,
+    /// How many of those are bound to a node that is not Ready, or deleted.
+    pub pending_on_lost_nodes: usize,
     /// Those of `pods` whose agent comes only after them: with the placement `BesidePods`, all on
     /// nodes that work.
     pub before_agents: BTreeSet<Uid>,

@@ -117,6 +117,13 @@ pub fn select(
             selection.selected.pods.insert(uid, pod);
         } else {
             selection.selected.pending.insert(pod.name_any());
+            let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
+            let is_lost = |name| {
+                nodes
+                    .get(name)
+                    .map_or(!nodes.is_empty(), NodeFacts::is_lost)
+            };
+            selection.selected.pending_on_lost_nodes += usize::from(node.is_some_and(is_lost));
         }
     }
     selection.shared.sort();

@@ -17,6 +17,7 @@ impl Kubernetes {
         let (mut agents, mut apps) = (Vec::new(), Vec::new());
         let (mut pending, mut before_agents) = (BTreeSet::new(), BTreeSet::new());
         let (mut ruled_out_nodes, mut lost_nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut pending_on_lost_nodes = 0;
         let mut ended = self.declared_ended.clone();
         ended.extend(self.ended.iter().map(|uid| (*uid, Epoch::MAX)));
         let mut desired: Vec<bool> = self
@@ -44,6 +45,7 @@ impl Kubernetes {
                 lost_nodes.extend(self.is_reported_lost(node).then(name));
             } else {
                 pending.insert(pod.name.clone());
+                pending_on_lost_nodes += usize::from(self.is_reported_lost(node));
             }
         }
         let probe = OwnerProbe {
@@ -61,6 +63,7 @@ impl Kubernetes {
                 probe: Some(probe),
                 pods: apps.into_iter().collect(),
                 pending,
+                pending_on_lost_nodes,
                 before_agents,
                 ruled_out_nodes,
                 lost_nodes,

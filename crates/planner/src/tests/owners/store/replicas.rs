@@ -275,3 +275,14 @@ fn a_new_primary_waits_for_the_pod_that_is_to_be_its_replica() {
         [1, 1]
     );
 }
+
+#[test]
+fn a_new_primary_does_not_wait_for_a_pod_on_a_lost_node() {
+    let mut store = Store::new(Some(1), true, &[1, 3]);
+    store.add(102, 2);
+    let selected = store.cell.inventory.selected.as_mut().unwrap();
+    (selected.pending, selected.pending_on_lost_nodes) = (["store-3".into()].into(), 1);
+    store.change_policy(|policy| policy.primaries = Some(2));
+    store.run(60);
+    assert_eq!(store.replication().shards.len(), 2);
+}
