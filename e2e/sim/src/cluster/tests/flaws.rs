@@ -46,6 +46,15 @@ fn without_transfers_the_slots_of_a_cell_go_with_its_nodes() {
     });
 }
 
+#[test]
+fn a_dead_pod_that_keeps_its_slots_leaves_them_unserved() {
+    needs_transfers(Rule::AllServed, |cluster| {
+        let pod = cluster.pods_on(&[0].into(), false);
+        cluster.inflict(Incident::LateVolumes(pod.clone()));
+        cluster.inflict(Incident::Kill(pod));
+    });
+}
+
 fn is_found(
     flaw: Flaw,
     rule: Rule,
