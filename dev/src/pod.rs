@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use slotmesh_map::identity::Uid;
 use slotmesh_mesh::time::Instant;
@@ -43,6 +43,10 @@ pub(crate) struct State {
     pub(crate) tree: Option<Tree>,
     pub(crate) ready_since: Option<Instant>,
     pub(crate) was_ready: bool,
+    /// When the present process started, as Unix time.
+    pub(crate) running_since: Option<Duration>,
+    /// That process has been ready.
+    pub(crate) has_loaded: bool,
     pub(crate) exit_code: Option<u8>,
     pub(crate) crashed_run_began: Option<Instant>,
     pub(crate) restarts: u32,
@@ -134,6 +138,7 @@ impl Pod {
             };
             self.change(|state| {
                 (state.tree, state.ready_since) = (None, None);
+                (state.running_since, state.has_loaded) = (None, false);
                 (state.exit_code, state.crashed_run_began) = (Some(exit_code), Some(began));
             });
             let restart = async {
@@ -151,7 +156,9 @@ impl Pod {
     }
 
     async fn supervise(&self, mut process: Process, shutdown: &CancellationToken) -> u8 {
-        self.change(|state| state.tree = process.tree());
+        self.change(|state| {
+            (state.tree, state.running_since) = (process.tree(), UNIX_EPOCH.elapsed().ok());
+        });
         let after_deletion = async |time| {
             self.until(|state| state.deleted_at.is_some()).await;
             sleep(time).await;
@@ -218,7 +225,8 @@ impl Pod {
 
     fn set_ready(&self, is_ready: bool) {
         self.change(|state| {
-            (state.ready_since, state.was_ready) = (is_ready.then(clock::now), true)
+            (state.ready_since, state.was_ready) = (is_ready.then(clock::now), true);
+            state.has_loaded = true;
         });
     }
 

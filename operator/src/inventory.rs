@@ -3,6 +3,7 @@
 pub mod ended;
 pub mod ending_nodes;
 pub mod owners;
+mod processes;
 pub mod routers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -222,6 +223,10 @@ pub fn pod_facts(pod: &Pod, nodes: &Nodes) -> Option<PodFacts> {
         None if nodes.is_empty() => is_true("ContainersReady") && !is_true("Ready"),
         None => !node.is_empty(),
     };
+    let unready_container = status
+        .iter()
+        .flat_map(|status| status.container_statuses.iter().flatten())
+        .find(|container| !container.ready);
     Some(PodFacts {
         name: metadata.name.clone()?,
         uid: uid(metadata.uid.as_deref())?,
@@ -238,6 +243,8 @@ pub fn pod_facts(pod: &Pod, nodes: &Nodes) -> Option<PodFacts> {
                 .and_then(|status| status.phase.as_deref())
                 .is_some_and(|phase| matches!(phase, "Succeeded" | "Failed")),
         ready: !node_lost && is_true("Ready"),
+        lost_readiness_at: unready_container
+            .and_then(|container| processes::lost_readiness_at(pod, container)),
         node_lost,
         node_draining: drains || of_node.marked_for_removal,
         capacity: if drains { 0 } else { of_node.weight },

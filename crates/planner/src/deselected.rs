@@ -92,6 +92,8 @@ impl Deselected {
                         Readiness::Lost
                     },
                     readiness_is_probed: false,
+                    running_since: None,
+                    has_loaded: false,
                     crashed_run_began: None,
                     // Unlike a drain, this holds also where balancing is switched off.
                     ending: true,

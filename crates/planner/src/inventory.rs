@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use slotmesh_map::identity::{Epoch, Uid};
 use slotmesh_map::map::OwnerProbe;
@@ -31,6 +32,8 @@ pub struct PodFacts {
     pub finished: bool,
     /// The pod's condition Ready is True, and its node is not known to be unready.
     pub ready: bool,
+    /// If the agent's present process was Ready and is no longer: since when, as Unix time.
+    pub lost_readiness_at: Option<Duration>,
     /// Kubernetes has lost the pod's node: it is not Ready, or deleted. Beside Valkey servers, a
     /// node that shuts down is lost only when this pod has finished.
     pub node_lost: bool,
@@ -79,6 +82,10 @@ pub struct SelectedPod {
     /// Readiness probes decide whether it is ready. Otherwise that means only that its containers
     /// run.
     pub readiness_is_probed: bool,
+    /// When its present process started, as Unix time.
+    pub running_since: Option<Duration>,
+    /// That process has been Ready, whether it still is or not.
+    pub has_loaded: bool,
     /// When the last run of its container that has ended began. A process that crashes before it
     /// opens its port shows only here.
     pub crashed_run_began: Option<Instant>,

@@ -114,6 +114,7 @@ fn inventory(desired_members: usize, pods: &[(u8, u8, bool)]) -> Inventory {
         finished: false,
         ready: *lives,
         node_lost: false,
+        lost_readiness_at: None,
         node_draining: false,
         capacity: 100,
         weight: 100,

@@ -191,7 +191,7 @@ impl Cluster {
 
     /// The time since the Unix epoch.
     fn unix_time(&self) -> Duration {
-        Duration::from_secs(1_800_000_000) + self.now.saturating_since(Instant::ZERO)
+        unix_time(self.now)
     }
 
     /// Lets that much time pass, or stops at the first violation.
@@ -283,6 +283,11 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// The time since the Unix epoch at that instant.
+fn unix_time(at: Instant) -> Duration {
+    Duration::from_secs(1_800_000_000) + at.saturating_since(Instant::ZERO)
 }
 
 /// Bytes of a key that differ for each number.

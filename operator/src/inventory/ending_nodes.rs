@@ -91,6 +91,8 @@ mod tests {
             capacity: 100,
             readiness: Readiness::Ready,
             readiness_is_probed: true,
+            running_since: None,
+            has_loaded: false,
             crashed_run_began: None,
             ending: ends_at.is_some(),
             ending_since: None,

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, Volume};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodCondition, Volume};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
@@ -19,7 +19,7 @@ use slotmesh_planner::{DeselectedPod, Readiness, SelectedPod, SelectedPods};
 use crate::failover::marks;
 use crate::wall_clock::WallClock;
 
-use super::{ANNOTATION_CAPACITY, NodeFacts, Nodes, capacity_of};
+use super::{ANNOTATION_CAPACITY, NodeFacts, Nodes, capacity_of, processes};
 
 /// Labels that name the template from which a pod was made: of a Deployment, and of an Argo
 /// Rollout.
@@ -250,18 +250,29 @@ fn facts(
     let deletion = pod.metadata.deletion_timestamp.as_ref();
     let grace = pod.metadata.deletion_grace_period_seconds;
     let grace = grace.map(|seconds| Duration::from_secs(seconds.unsigned_abs()));
+    let readiness = if ready && conditions.iter().any(marks::is_ours) {
+        Readiness::Ready
+    } else {
+        readiness(conditions)
+    };
+    let crashed = crashed_container(pod, port);
     let facts = SelectedPod {
         name: pod.name_any(),
         node,
         address: SocketAddr::new(ip, port),
         capacity: annotation.map_or(weight, |text| capacity_of(text).0),
-        readiness: if ready && conditions.iter().any(marks::is_ours) {
-            Readiness::Ready
-        } else {
-            readiness(conditions)
-        },
+        readiness,
         readiness_is_probed: readiness_is_probed(pod),
-        crashed_run_began: crashed_run_began(pod, port).map(|at| clock.instant(at)),
+        running_since: processes::running_since(pod, crashed),
+        has_loaded: match readiness {
+            Readiness::NotYet => false,
+            Readiness::Ready => true,
+            Readiness::Lost => crashed
+                .is_none_or(|container| processes::lost_readiness_at(pod, container).is_some()),
+        },
+        crashed_run_began: crashed
+            .and_then(crashed_run_began)
+            .map(|at| clock.instant(at)),
         ending: deletion.is_some(),
         ending_since: deletion
             .zip(grace)
@@ -274,9 +285,9 @@ fn facts(
     Some((pod.uid()?.parse().ok()?, facts))
 }
 
-/// Looks at the container with the port, or else the first one. A sidecar that crashes says nothing
-/// about the application.
-fn crashed_run_began(pod: &Pod, port: u16) -> Option<jiff::Timestamp> {
+/// The status of the application's container, if that has ever ended. It is the one with the port,
+/// or else the first one. A sidecar that crashes says nothing about the application.
+fn crashed_container(pod: &Pod, port: u16) -> Option<&ContainerStatus> {
     let has_port = |container: &&Container| {
         let mut ports = container.ports.iter().flatten();
         ports.any(|named| named.container_port == i32::from(port))
@@ -291,6 +302,13 @@ fn crashed_run_began(pod: &Pod, port: u16) -> Option<jiff::Timestamp> {
     let statuses = pod.status.as_ref()?.container_statuses.as_ref()?;
     let status = statuses.iter().find(|status| status.name == *name)?;
     let mut states = status.state.iter().chain(&status.last_state);
+    states
+        .any(|state| state.terminated.is_some())
+        .then_some(status)
+}
+
+fn crashed_run_began(container: &ContainerStatus) -> Option<jiff::Timestamp> {
+    let mut states = container.state.iter().chain(&container.last_state);
     states.find_map(|state| Some(state.terminated.as_ref()?.started_at.as_ref()?.0))
 }
 

@@ -86,6 +86,7 @@ fn api() -> Api {
         }),
         pod: Ok(Some(PodFacts {
             node_lost: false,
+            lost_readiness_at: None,
             node_draining: false,
             name: "sessions-agent-x".into(),
             uid: uid(2),

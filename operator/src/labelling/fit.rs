@@ -280,6 +280,8 @@ mod tests {
                 capacity: 100,
                 readiness: Readiness::Ready,
                 readiness_is_probed: false,
+                running_since: None,
+                has_loaded: false,
                 crashed_run_began: None,
                 ending: false,
                 ending_since: None,

@@ -12,6 +12,7 @@
 //! | 7 | any other | when its agent is overdue |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use slotmesh_map::identity::{MemberId, Uid};
 use slotmesh_map::limits::OWNERS_PER_MEMBER_MAX;
@@ -66,7 +67,7 @@ pub(super) fn assign<'a>(
     }
     let are_needed = !has_taker(facts, roles, dispositions, drafts, pods);
     let replaces_others = replaces_others(facts);
-    let dead_nodes = dead_nodes(facts);
+    let is_on_dead_node = is_on_dead_node(facts);
     let listings = listings(drafts, removed);
     let mut hosts = Hosts::of(facts, drafts, pods);
     let mut newcomers = Vec::new();
@@ -82,7 +83,7 @@ pub(super) fn assign<'a>(
                 let host = host.flatten();
                 host.or((!listing.is_removed).then(|| listing.member.id())) // Row 2.
             }
-            _ if dead_nodes.contains(pod.node.as_str()) => None, // Row 3.
+            _ if is_on_dead_node(pod) => None, // Row 3.
             Some((listing, _)) if listing.member.node != pod.node => {
                 hosts.in_place_of(listing).or_else(|| hosts.take(None)) // Row 4.
             }
@@ -198,15 +199,26 @@ fn replaces_others<'a>(facts: &Facts<'a>) -> impl Fn(&SelectedPod) -> bool + use
     }
 }
 
-/// An agent that is Ready and no member has been found dead, and its kubelet has not said otherwise
-/// since. So its whole node is silent.
-fn dead_nodes<'a>(facts: &Facts<'a>) -> BTreeSet<&'a str> {
+/// An agent that is no member although its process has been Ready has been found dead, and its
+/// kubelet has not seen it end. So its whole node is silent, or stalled. A stalled agent soon fails
+/// its readiness probe, and only a pod that has started since then shows that the node works.
+fn is_on_dead_node<'a>(facts: &Facts<'a>) -> impl Fn(&SelectedPod) -> bool + use<'a> {
     let agents = facts.inventory.pods.values();
-    let dead = agents.filter(|agent| agent.node_lost || agent.ready && agent.lives());
     let selected = facts.inventory.selected.iter();
-    let lost = selected.flat_map(|selected| &selected.lost_nodes);
-    let nodes = dead.map(|agent| &agent.node).chain(lost);
-    nodes.map(String::as_str).collect()
+    let dead: BTreeSet<&String> = agents
+        .clone()
+        .filter(|agent| agent.node_lost || agent.ready && agent.lives())
+        .map(|agent| &agent.node)
+        .chain(selected.flat_map(|selected| &selected.lost_nodes))
+        .collect();
+    let stalled: BTreeMap<&String, Duration> = agents
+        .filter(|agent| agent.lives())
+        .filter_map(|agent| Some((&agent.node, agent.lost_readiness_at?)))
+        .collect();
+    move |pod| {
+        let stalled_at = stalled.get(&pod.node);
+        dead.contains(&pod.node) || stalled_at.is_some_and(|at| pod.running_since <= Some(*at))
+    }
 }
 
 fn listings<'a>(drafts: &'a [Draft], removed: &'a [Vec<Member>]) -> BTreeMap<Uid, Listing<'a>> {

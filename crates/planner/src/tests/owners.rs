@@ -21,6 +21,8 @@ pub(super) fn pod(n: u8, node: u8) -> SelectedPod {
         capacity: 100,
         readiness: Readiness::Ready,
         readiness_is_probed: false,
+        running_since: Some(Duration::ZERO),
+        has_loaded: true,
         crashed_run_began: None,
         ending: false,
         ending_since: None,

@@ -191,6 +191,7 @@ fn agent(number: u8) -> (PodFacts, Candidate) {
         finished: false,
         ready: true,
         node_lost: false,
+        lost_readiness_at: None,
         node_draining: false,
         capacity: 100,
         weight: 100,

@@ -117,6 +117,13 @@ impl Pod {
         SocketAddr::new(Ipv4Addr::from_bits((10 << 24) + self.number).into(), port)
     }
 
+    /// Whether its present process has been Ready.
+    pub(super) fn has_loaded(&self) -> bool {
+        self.running_since.is_some_and(|since| {
+            self.readiness != Readiness::NotYet && self.readiness_since > since
+        })
+    }
+
     /// What a probe that reaches its node finds.
     pub(super) fn state(&self) -> ProbeState {
         match (self.running_since, self.defect) {

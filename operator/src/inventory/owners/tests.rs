@@ -60,6 +60,8 @@ fn a_pod_is_read_as_an_owner() {
         capacity: 250,
         readiness: Readiness::Ready,
         readiness_is_probed: false,
+        running_since: Some(Duration::from_secs(1_767_225_600)),
+        has_loaded: true,
         crashed_run_began: None,
         ending: false,
         ending_since: None,
@@ -205,7 +207,8 @@ fn only_the_newest_crash_of_the_application_counts() {
                 {"name": "app", "state": state, "lastState": last},
             ]},
         });
-        let began = crashed_run_began(&serde_json::from_value(pod).unwrap(), 8080);
+        let pod = serde_json::from_value(pod).unwrap();
+        let began = crashed_container(&pod, 8080).and_then(crashed_run_began);
         assert_eq!(began.map(|at| at.to_string()).as_deref(), expected);
     }
 }
@@ -217,5 +220,5 @@ fn an_injected_proxy_is_not_taken_for_the_application() {
         "spec": {"containers": [{"name": "linkerd-proxy"}, {"name": "app"}]},
         "status": {"containerStatuses": [{"name": "app", "state": crashed}]},
     });
-    assert!(crashed_run_began(&serde_json::from_value(pod).unwrap(), 8080).is_some());
+    assert!(crashed_container(&serde_json::from_value(pod).unwrap(), 8080).is_some());
 }

@@ -7,7 +7,7 @@ use slotmesh_planner::{Candidate, Inventory, PodFacts, Readiness, SelectedPod, S
 use std::collections::BTreeSet;
 
 use super::{Kubernetes, Node, Pod, ZONES};
-use crate::cluster::{CLUSTER, Flaw};
+use crate::cluster::{CLUSTER, Flaw, unix_time};
 
 const DAEMON_SET: Uid = Uid::from_bytes([2; 16]);
 const MESH_PORT: u16 = 7400;
@@ -111,6 +111,8 @@ impl Kubernetes {
             deleting: pod.terminating,
             finished: false,
             ready: pod.readiness == Readiness::Ready && node.lost_since.is_none(),
+            lost_readiness_at: (pod.readiness == Readiness::Lost && pod.has_loaded())
+                .then(|| unix_time(pod.readiness_since)),
             node_lost: self.is_reported_lost(node),
             node_draining: node.cordoned,
             capacity: self.capacity(pod),
@@ -127,6 +129,8 @@ impl Kubernetes {
             capacity: self.capacity(pod),
             readiness: pod.readiness,
             readiness_is_probed: self.setup.readiness_probes,
+            running_since: pod.running_since.map(unix_time),
+            has_loaded: pod.has_loaded(),
             crashed_run_began: pod
                 .crashed_run_began
                 .filter(|_| self.setup.flaw != Some(Flaw::IgnoresCrashes)),

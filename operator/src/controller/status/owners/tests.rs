@@ -38,6 +38,8 @@ fn with_pods(count: u8, node: &str) -> Selection {
             capacity: 100,
             readiness: Readiness::Ready,
             readiness_is_probed: false,
+            running_since: None,
+            has_loaded: false,
             crashed_run_began: None,
             ending: false,
             ending_since: None,
