@@ -28,11 +28,18 @@ const STUCK_OWNERS_MAX: usize = 64;
 
 /// Load of each slot: what its keys cost a second, in thousandths of the application's unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Loads(Vec<u64>);
+pub struct Loads {
+    slots: Vec<u64>,
+    /// Slots whose load is their part of a sum.
+    estimated: SlotSet,
+}
 
 impl Default for Loads {
     fn default() -> Self {
-        Self(vec![0; usize::from(SLOT_COUNT)])
+        Self {
+            slots: vec![0; usize::from(SLOT_COUNT)],
+            estimated: SlotSet::empty(),
+        }
     }
 }
 
@@ -43,20 +50,20 @@ impl Loads {
     /// The load of a slot.
     #[must_use]
     pub fn of(&self, slot: Slot) -> u64 {
-        let load = self.0.get(usize::from(slot.number()));
+        let load = self.slots.get(usize::from(slot.number()));
         load.copied().unwrap_or(0)
     }
 
     /// Adds to the load of a slot.
     pub fn add(&mut self, slot: Slot, load: u64) {
-        if let Some(sum) = self.0.get_mut(usize::from(slot.number())) {
+        if let Some(sum) = self.slots.get_mut(usize::from(slot.number())) {
             *sum = sum.saturating_add(load).min(Self::SLOT_MAX);
         }
     }
 
     /// Turns the mean of `rounds - 1` rounds into that of one more.
     pub(crate) fn average_with(&mut self, newest: &Self, rounds: u64) {
-        for (mean, load) in self.0.iter_mut().zip(&newest.0) {
+        for (mean, load) in self.slots.iter_mut().zip(&newest.slots) {
             // Rounded towards the newest load, so that the mean of a steady load reaches it.
             let rest = mean.abs_diff(*load) * (rounds - 1) / rounds;
             *mean = if *mean > *load {
@@ -71,6 +78,15 @@ impl Loads {
     #[must_use]
     pub fn sum(&self, slots: &SlotSet) -> u64 {
         slots.iter().map(|slot| self.of(slot)).sum()
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.slots.iter().sum()
+    }
+
+    /// Whether any of these slots has been reported only as part of its owner's sum.
+    pub(crate) fn are_estimated(&self, slots: &SlotSet) -> bool {
+        !self.estimated.intersection(slots).is_empty()
     }
 }
 
@@ -97,6 +113,9 @@ pub struct LoadSnapshot<'a> {
     /// The owners whose excess is more than chance. Each has the largest gain that noise could
     /// feign, in percent of its share. Other owners give slots only to make room.
     pub overloaded: &'a BTreeMap<Uid, u64>,
+    /// The load that each owner may gain, unless it gets a single slot. An owner that is missing
+    /// here has no limit.
+    pub steps: &'a BTreeMap<Uid, u64>,
 }
 
 /// What an owner should carry.
@@ -120,6 +139,11 @@ impl Target {
     pub fn exceeds(&self, tolerance_percent: u16) -> bool {
         self.load > self.share + self.share * u64::from(tolerance_percent) / 100
     }
+
+    /// Whether the owner is below its share by more than half of the tolerance.
+    pub(crate) fn lacks(&self, tolerance_percent: u16) -> bool {
+        self.load + self.share * u64::from(tolerance_percent) / 200 < self.share
+    }
 }
 
 /// A slot that alone is above the target of its owner by more than the tolerance.
@@ -142,7 +166,7 @@ pub enum Obstacle {
     Cooldown,
     /// The other Valkey servers have no room for the keys.
     Memory,
-    /// The owner keeps its slots whatever their load, as during a quarantine or its backoff.
+    /// The owner keeps its slots whatever their load, as during its backoff.
     Pinned,
     /// Several heavy slots have to share an owner.
     HeavySlots,
@@ -160,7 +184,8 @@ pub struct LoadPlan {
     pub hot_slot: Option<HotSlot>,
     /// The busiest owner that the plan leaves overloaded, except by a single hot slot.
     pub obstacle: Option<(Uid, Obstacle)>,
-    /// The budget has cut the plan short, so some moves may only make room for later ones.
+    /// The budget or a step has cut the plan short, so some moves may only make room for later
+    /// ones.
     pub is_partial: bool,
 }
 
@@ -212,8 +237,9 @@ pub fn plan_by_load(snapshot: &LoadSnapshot<'_>, limits: Limits) -> LoadPlan {
     let mut givers = Vec::from_iter(snapshot.overloaded);
     givers.sort_by_key(|(uid, _)| Reverse(targets.get(uid).map(Target::percent)));
     let (mut obstacles, mut is_partial) = (Vec::new(), false);
+    let mut is_budget_spent = false;
     for (&uid, &noise) in givers {
-        if is_partial || obstacles.len() == STUCK_OWNERS_MAX {
+        if is_budget_spent || obstacles.len() == STUCK_OWNERS_MAX {
             break;
         }
         if !packing.may_improve(uid, tolerance) {
@@ -222,15 +248,23 @@ pub fn plan_by_load(snapshot: &LoadSnapshot<'_>, limits: Limits) -> LoadPlan {
         let helps = |from: &Packing<'_>| from.relieved(uid, tolerance, noise, usize::MAX).is_some();
         let obstacle = match packing.relieved(uid, tolerance, noise, usize::MAX) {
             Some(next) if next.moves.len() <= moves_max => {
-                packing = next;
+                if next.keeps_steps() {
+                    packing = next;
+                } else {
+                    is_partial |= packing.approach(&next, uid, moves_max);
+                }
                 continue;
             }
             Some(next) => {
-                is_partial = packing.approach(&next, uid, moves_max);
-                // An exchange of heavy slots cannot be made in parts, but a smaller one may help.
-                if !is_partial {
+                if packing.approach(&next, uid, moves_max) {
+                    is_partial = true;
+                    is_budget_spent = packing.moves.len() >= moves_max;
+                } else {
+                    // An exchange of heavy slots cannot be made in parts, but a smaller one may
+                    // help.
                     packing = packing
                         .relieved(uid, tolerance, noise, moves_max)
+                        .filter(Packing::keeps_steps)
                         .unwrap_or(packing);
                 }
                 Obstacle::Budget

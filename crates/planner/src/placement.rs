@@ -9,6 +9,7 @@ mod overload;
 pub(crate) mod provisional;
 pub(crate) mod rollout;
 mod spread;
+mod trials;
 
 use std::collections::BTreeMap;
 

@@ -518,8 +518,11 @@ impl Stages {
         if facts.use_policy().is_some() {
             return Ok((pool.of_idle_slots()?, None));
         }
-        let by_load = facts.policy.balancing.load;
-        let moves = pool.by_count(by_load.map_or(Reach::Everything, |_| self.load.reach()))?;
+        let moves = if facts.policy.balancing.load.is_some() && self.load.decides() {
+            pool.by_count(Reach::Arrivals)?
+        } else {
+            pool.by_count(Reach::Everything)?
+        };
         // Skip balancing by load in this round: these moves make the measured loads stale.
         if !moves.is_empty() {
             return Ok((moves, None));

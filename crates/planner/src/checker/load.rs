@@ -1,7 +1,7 @@
 //! Checks a plan by load. As in the plan by count, the moves are carried out on a table of slots,
 //! and what counts is the table's state before and after.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::slot::{SLOT_COUNT, Slot};
@@ -35,6 +35,9 @@ pub enum LoadPlanError {
     /// A receiver ends up busier than any owner was before.
     #[error("{0} would have too much to do afterwards")]
     Flooded(Uid),
+    /// A receiver gets several slots, and gains more load than its step.
+    #[error("{0} would gain too much load at once")]
+    StepTooLarge(Uid),
     /// A receiver gets more keys than it has memory for.
     #[error("{0} has no memory for the keys")]
     NoMemory(Uid),
@@ -84,7 +87,7 @@ pub fn check_load_plan(
         return Err(LoadPlanError::TooMany { moved, allowed });
     }
     let mut given: BTreeMap<Uid, Vec<u64>> = BTreeMap::new();
-    let mut took: BTreeSet<Uid> = BTreeSet::new();
+    let mut taken: BTreeMap<Uid, Vec<u64>> = BTreeMap::new();
     for step in &plan.moves {
         let from = step.from.unwrap_or(step.to);
         for slot in step.slots.iter() {
@@ -97,19 +100,28 @@ pub fn check_load_plan(
                 .free_bytes
                 .checked_sub(snapshot.memory.size(from, slot));
             taker.free_bytes = left.ok_or(LoadPlanError::NoMemory(step.to))?;
-            took.insert(step.to);
+            taken.entry(step.to).or_default().push(load);
         }
     }
     for (uid, owner) in &owners {
-        if took.contains(uid) && level(owner) > peak {
+        let [gains, losses] =
+            [&taken, &given].map(|all| all.get(uid).map_or(&[][..], Vec::as_slice));
+        if !gains.is_empty() && level(owner) > peak {
             return Err(LoadPlanError::Flooded(*uid));
+        }
+        let gain = gains
+            .iter()
+            .sum::<u64>()
+            .saturating_sub(losses.iter().sum());
+        if gains.len() > 1 && snapshot.steps.get(uid).is_some_and(|step| gain > *step) {
+            return Err(LoadPlanError::StepTooLarge(*uid));
         }
         // Each move must be needed: had the owner kept its lightest given slot, it would still be
         // overloaded.
         let limit = share(owner) * u128::from(200 + tolerance) / 200;
         let is_needless = |load: &u64| u128::from(owner.load() + load + 1) < limit;
-        let lightest = given.get(uid).and_then(|loads| loads.iter().min());
-        if !plan.is_partial && !took.contains(uid) && lightest.is_some_and(is_needless) {
+        let lightest = losses.iter().min();
+        if !plan.is_partial && gains.is_empty() && lightest.is_some_and(is_needless) {
             return Err(LoadPlanError::Wasteful(*uid));
         }
     }

@@ -38,6 +38,9 @@ struct Bin {
     slots: Rc<Vec<(u64, Slot)>>,
     /// The load of its hottest slot before the plan.
     hottest: u64,
+    /// The load that it may have after this plan, unless it receives a single slot.
+    step_limit: u64,
+    received: usize,
 }
 
 impl Bin {
@@ -96,8 +99,12 @@ impl<'a> Packing<'a> {
             let largest = others.map(|other| memory.free(*other)).fold(0, u64::max);
             slots.retain(|(load, slot)| *load > 0 && memory.size(*uid, *slot) <= largest);
             slots.sort_unstable();
+            let target = *targets.get(uid)?;
+            let step = snapshot.steps.get(uid).copied().unwrap_or(u64::MAX);
             let bin = Bin {
-                target: *targets.get(uid)?,
+                target,
+                step_limit: target.load.saturating_add(step),
+                received: 0,
                 free: memory.free(*uid),
                 fixed: loads.sum(&owner.slots) - slots.iter().map(|(load, _)| load).sum::<u64>(),
                 slots: Rc::new(slots),
@@ -121,6 +128,11 @@ impl<'a> Packing<'a> {
             .values()
             .map(|bin| bin.target.percent())
             .fold(0, u64::max)
+    }
+
+    pub(super) fn keeps_steps(&self) -> bool {
+        let mut bins = self.bins.values();
+        bins.all(|bin| bin.received <= 1 || bin.target.load <= bin.step_limit)
     }
 
     fn level_with(&self, uid: Uid, more: u64) -> Level {
@@ -311,19 +323,26 @@ impl<'a> Packing<'a> {
         if let Some(receiver) = self.bins.get_mut(&step.to) {
             receiver.target.load += step.load;
             receiver.fixed += step.load;
+            receiver.received += 1;
             receiver.free -= self.memory.size(step.from, step.slot);
         }
         self.moves.push(step);
     }
 
-    /// Makes the heaviest moves towards `goal` that leave their receiver less busy than the giver
-    /// was. A heavy slot so waits until it has room. Returns whether any slot moves.
+    /// Makes the heaviest moves towards `goal` that leave their receiver within its step, and less
+    /// busy than the giver was. A heavy slot so waits until it has room. Returns whether any slot
+    /// moves.
     pub(super) fn approach(&mut self, goal: &Self, giver: Uid, moves_max: usize) -> bool {
         let (made, peak) = (self.moves.len(), self.level_with(giver, 0));
         let mut moves = Vec::from_iter(goal.moves.iter().skip(made));
         moves.sort_by_key(|step| Reverse(step.load));
         for step in moves {
-            if self.moves.len() < moves_max && self.level_with(step.to, step.load) < peak {
+            let fits = self.bins.get(&step.to).is_some_and(|bin| {
+                let is_within_step =
+                    bin.received == 0 || bin.target.load + step.load <= bin.step_limit;
+                is_within_step && bin.level_with(step.load) < peak
+            });
+            if fits && self.moves.len() < moves_max {
                 self.apply(*step);
             }
         }

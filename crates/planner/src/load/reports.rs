@@ -31,6 +31,9 @@ impl Loads {
                 let slots = owned.get(uid).map(|slots| slots.difference(&named));
                 let slots = slots.unwrap_or_default();
                 let count = u64::from(slots.len());
+                if *load > 0 {
+                    loads.estimated = loads.estimated.union(&slots);
+                }
                 // The remainder counts: it is most of a small load.
                 for (index, slot) in (0..).zip(slots.iter()) {
                     loads.add(slot, load / count + u64::from(index < load % count));

@@ -57,6 +57,7 @@ fn planned(
         loads,
         memory: &Memory::default(),
         in_cooldown,
+        steps: &BTreeMap::new(),
         overloaded: &owners.keys().map(|uid| (*uid, 0)).collect(),
     };
     let plan = plan_by_load(&snapshot, LIMITS);
@@ -193,6 +194,7 @@ fn slots_move_only_to_servers_that_have_the_memory() {
                     .collect(),
             ),
             in_cooldown: &SlotSet::empty(),
+            steps: &BTreeMap::new(),
             overloaded: &[(uid(1), 0)].into(),
         };
         let plan = plan_by_load(&snapshot, LIMITS);
@@ -214,6 +216,7 @@ fn the_checker_refuses_bad_plans() {
         loads: &loads,
         memory: &Memory::default(),
         in_cooldown: &in_cooldown,
+        steps: &BTreeMap::new(),
         overloaded: &BTreeMap::new(),
     };
     let plan = |numbers: &[u16], from, to| {

@@ -1,7 +1,8 @@
 //! When slots move because of their load, where the spec balances by load.
 //!
-//! Owners that are [overloaded](super::overload) give slots away.
-//! While hardly any load is reported, slots are divided by their number.
+//! Owners that are [overloaded](super::overload) give slots away, in steps that their receivers
+//! pass on [trial](super::trials). While hardly any load is reported, slots are divided by their
+//! number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use slotmesh_mesh::load::LoadReport;
 use slotmesh_mesh::time::Instant;
 
 use super::overload::Overloads;
+use super::trials::Trials;
 use crate::checker::load::{LoadPlanError, check_load_plan};
 use crate::facts::Facts;
 use crate::load::{
@@ -20,7 +22,7 @@ use crate::load::{
 };
 use crate::records::Records;
 use crate::{Changes, LoadPolicy};
-use slotmesh_mesh::plan::{OwnerSlots, Reach};
+use slotmesh_mesh::plan::OwnerSlots;
 
 /// Load of an average owner, in thousandths a second, below which nothing is worth a move.
 const LOAD_MIN: u64 = 1000;
@@ -49,18 +51,17 @@ pub(crate) struct LoadBalance {
     overloads: Overloads,
     /// Rounds in a row with hardly any load.
     rounds_idle: u8,
-    /// Owners that have load and do not report it, and for how many rounds. They neither give nor
-    /// take.
+    trials: Trials,
+    /// Owners that have ever reported load.
+    have_reported: BTreeSet<Uid>,
+    /// Owners that have load and do not report it, and for how many rounds.
     unreported: BTreeMap<Uid, u8>,
     /// Owners whose agents did not answer in the last round, so nobody knows what they reported.
     unheard: BTreeSet<Uid>,
-    /// Slots that moved because of their load.
-    moved: Vec<(Instant, SlotSet)>,
-    /// Busy slots that the last of those moves left where they were.
-    stayed: SlotSet,
-    /// The operator took over the records at this time. Another one may have moved slots just
-    /// before.
-    taken_over: Option<Instant>,
+    /// When how many slots moved because of their load.
+    moves: Vec<(Instant, u16)>,
+    /// When slots began their cooldown.
+    cooldowns: Vec<(Instant, SlotSet)>,
     /// The busiest owner's load in the last round, in percent of its share; 0 while all are idle.
     pub(crate) peak_percent: u64,
     pub(crate) hot_slot: Option<HotSlot>,
@@ -106,26 +107,35 @@ impl LoadBalance {
         policy: &LoadPolicy,
         owners: &Owners,
     ) -> bool {
-        let reach = self.reach();
-        self.moved
+        let has_decided = self.decides();
+        self.moves
             .retain(|(at, _)| facts.now < *at + policy.cooldown.max(MINUTE));
+        self.cooldowns
+            .retain(|(at, _)| facts.now < *at + policy.cooldown);
         let total: u64 = owners
             .values()
             .map(|owner| self.loads.sum(&owner.slots))
             .sum();
         let has_load = total > 0 && total >= LOAD_MIN * owners.len() as u64;
         let count = |rounds: u8, is_met: bool| if is_met { rounds.saturating_add(1) } else { 0 };
+        if has_load {
+            self.trials
+                .observe(facts.now, policy, owners, [&self.mean, &self.loads]);
+        } else {
+            self.trials = Trials::default();
+        }
+        self.note_reporters(facts);
         let unreported = self.find_unreported(owners).filter(|_| has_load);
         let rounds = |uid| (uid, count(*self.unreported.get(&uid).unwrap_or(&0), true));
         self.unreported = unreported.map(rounds).collect();
-        let reporting = self.reporting(owners);
-        let targets = targets(&reporting, &self.loads);
+        let taking_part = self.taking_part(owners);
+        let targets = targets(&taking_part, &self.loads);
         if has_load {
             self.overloads.observe(&targets, policy.tolerance_percent);
         } else {
             self.overloads.restart();
         }
-        self.update_mean(&reporting, &targets, policy);
+        self.update_mean(&taking_part, &targets, policy);
         self.rounds_idle = count(self.rounds_idle, !has_load);
         let since = self.pinned.map_or(facts.now, |(_, since)| since);
         let all = self.targets_with_pinned(facts, owners);
@@ -142,7 +152,7 @@ impl LoadBalance {
             .max_by_key(|(_, target)| target.percent())
             .map(|(uid, _)| (*uid, since));
         let plan = self.plan(facts, owners);
-        if self.overloads.owners(1).is_empty() {
+        if self.overloads.owners(1).is_empty() || self.trials.are_pending() {
             // After each move, it takes some rounds to confirm an overload again.
             let lasts = |uid| {
                 has_load
@@ -156,7 +166,7 @@ impl LoadBalance {
             let since = self.obstacle.map_or(facts.now, |(_, since)| since);
             (self.hot_slot, self.obstacle) = (plan.hot_slot, plan.obstacle.zip(Some(since)));
         }
-        reach != self.reach() || !plan.is_ok_and(|plan| plan.moves.is_empty())
+        has_decided != self.decides() || !plan.is_ok_and(|plan| plan.moves.is_empty())
     }
 
     /// An overload that has lasted for a minute.
@@ -170,7 +180,7 @@ impl LoadBalance {
 
     /// The targets of the pool's owners, and of the recorded owners with load outside it.
     fn targets_with_pinned(&self, facts: &Facts<'_>, pool: &Owners) -> BTreeMap<Uid, Target> {
-        let mut all = self.reporting(pool);
+        let mut all = self.taking_part(pool);
         for (_, owner) in facts.records.current().flat_map(|map| map.owners()) {
             if !pool.contains_key(&owner.uid) && self.loads.sum(&owner.slots) > 0 {
                 all.insert(
@@ -205,9 +215,19 @@ impl LoadBalance {
         self.mean.average_with(&self.loads, self.mean_rounds);
     }
 
-    /// Owners that report no load although they must have some: most others have many busy slots,
-    /// or they have received slots that were busy. An owner that is idle only because there are few
-    /// keys is left out, so that it can still take load.
+    fn note_reporters(&mut self, facts: &Facts<'_>) {
+        let owners = facts.records.current().flat_map(|map| map.owners());
+        self.have_reported = owners
+            .filter(|(_, owner)| {
+                self.have_reported.contains(&owner.uid) || self.loads.sum(&owner.slots) > 0
+            })
+            .map(|(_, owner)| owner.uid)
+            .collect();
+    }
+
+    /// Owners that report no load although they must have some: they have received slots that were
+    /// busy, or they have never reported any while most others have many busy slots. The second
+    /// test alone would not do, because balancing can take all busy slots from an owner.
     fn find_unreported(&self, owners: &Owners) -> impl Iterator<Item = Uid> {
         let busy = |owner: &OwnerSlots| {
             owner
@@ -225,22 +245,20 @@ impl LoadBalance {
             .map(|(_, owner)| usize::from(owner.slots.len()))
             .sum();
         let most_report = others.len() >= silent.len();
-        let moved: SlotSet = self.moved.iter().map(|(_, slots)| slots).collect();
-        // If the slots that stayed are idle too, that work has simply ended.
-        let work_continues = most_report || self.loads.sum(&self.stayed) > 0;
-        let silent = silent.into_iter().filter(move |(uid, owner)| {
-            let had_work =
-                self.unreported.contains_key(uid) || !owner.slots.intersection(&moved).is_empty();
-            had_work && work_continues
-                || most_report
-                    && usize::from(owner.slots.len()) * busy >= BUSY_SLOTS_EXPECTED * owned
-        });
-        silent.map(|(uid, _)| *uid)
+        silent
+            .into_iter()
+            .filter(move |(uid, owner)| {
+                let must_be_busy =
+                    usize::from(owner.slots.len()) * busy >= BUSY_SLOTS_EXPECTED * owned;
+                self.trials.has_failed(**uid)
+                    || most_report && must_be_busy && !self.have_reported.contains(uid)
+            })
+            .map(|(uid, _)| *uid)
     }
 
-    fn reporting(&self, owners: &Owners) -> Owners {
-        let mut owners = owners.clone();
-        owners.retain(|uid, _| !self.unreported.contains_key(uid));
+    fn taking_part(&self, owners: &Owners) -> Owners {
+        let (left_out, mut owners) = (self.trials.left_out(), owners.clone());
+        owners.retain(|uid, _| !left_out.contains(uid));
         owners
     }
 
@@ -253,13 +271,9 @@ impl LoadBalance {
         owners.map(|(uid, _)| *uid).collect()
     }
 
-    /// Which slots may move because of their number.
-    pub(crate) fn reach(&self) -> Reach {
-        if self.rounds_idle >= ROUNDS && self.moved.is_empty() {
-            Reach::Everything
-        } else {
-            Reach::Arrivals
-        }
+    /// Whether load decides where slots belong. Otherwise their numbers are evened out.
+    pub(crate) fn decides(&self) -> bool {
+        self.rounds_idle < ROUNDS || !self.moves.is_empty()
     }
 
     /// The checked plan by load; it is empty unless one is due.
@@ -270,28 +284,32 @@ impl LoadBalance {
     ) -> Result<LoadPlan, LoadPlanError> {
         let policy = facts.policy.balancing.load;
         let overloaded = &self.overloads.owners(self.mean_rounds);
-        let Some(policy) = policy.filter(|_| !overloaded.is_empty()) else {
+        let Some(policy) = policy.filter(|_| !overloaded.is_empty() && !self.trials.are_pending())
+        else {
             return Ok(LoadPlan::default());
         };
-        let moved_within = |time: Duration| {
-            let recent = self
-                .moved
-                .iter()
-                .filter(move |(at, _)| facts.now < *at + time);
-            recent.map(|(_, slots)| slots)
-        };
-        let in_cooldown = match self.taken_over {
-            Some(at) if facts.now < at + policy.cooldown => SlotSet::full(),
-            _ => moved_within(policy.cooldown).collect(),
+        let is_within = |at: &Instant, time: Duration| facts.now < *at + time;
+        let cooldowns = self
+            .cooldowns
+            .iter()
+            .filter(|(at, _)| is_within(at, policy.cooldown));
+        let owners = &self.taking_part(owners);
+        let step = |(uid, target)| {
+            (
+                uid,
+                self.trials.step(uid, &target, policy.tolerance_percent),
+            )
         };
         let snapshot = LoadSnapshot {
-            owners: &self.reporting(owners),
+            owners,
             loads: &self.mean,
             memory: &self.memory,
             overloaded,
-            in_cooldown: &in_cooldown,
+            in_cooldown: &cooldowns.map(|(_, slots)| slots).collect(),
+            steps: &targets(owners, &self.mean).into_iter().map(step).collect(),
         };
-        let moved = moved_within(MINUTE).map(SlotSet::len);
+        let moves = self.moves.iter().filter(|(at, _)| is_within(at, MINUTE));
+        let moved = moves.map(|(_, count)| *count);
         let limits = Limits {
             tolerance_percent: policy.tolerance_percent,
             moves_max: moved.fold(policy.moves_a_minute_max, u16::saturating_sub),
@@ -301,10 +319,18 @@ impl LoadBalance {
         Ok(plan)
     }
 
-    /// Starts the cooldown of the slots that a recorded map moves because of load.
+    /// Starts the cooldown of the slots that a recorded map moves because of load. A slot that
+    /// moves for another reason is no longer where its load belongs, so its cooldown ends.
     pub(crate) fn follow(&mut self, now: Instant, changes: &Changes) {
         if changes.load_gain.is_some() {
-            self.start_cooldown(now, changes.rebalanced.clone());
+            return self.start_cooldown(now, changes.rebalanced.clone());
+        }
+        for (_, slots) in &mut self.cooldowns {
+            slots.remove(&changes.rebalanced);
+            changes
+                .victims
+                .iter()
+                .for_each(|(_, lost)| slots.remove(lost));
         }
     }
 
@@ -312,8 +338,8 @@ impl LoadBalance {
     /// operator, or by a write whose response was lost.
     pub(crate) fn follow_listed(&mut self, facts: &Facts<'_>, known: &Records) {
         if known.is_empty() {
-            self.taken_over = Some(facts.now);
-            return;
+            // The former leader may have just moved any slot.
+            return self.cooldowns.push((facts.now, SlotSet::full()));
         }
         let moved_by_load = |records: &Records| -> SlotSet {
             let moves = records.current().flat_map(|map| &map.moves);
@@ -327,10 +353,9 @@ impl LoadBalance {
     }
 
     fn start_cooldown(&mut self, now: Instant, slots: SlotSet) {
-        let stayed = SlotSet::full().difference(&slots);
-        let busy = stayed.iter().filter(|slot| self.loads.of(*slot) > 0);
-        self.stayed = busy.map(|slot| (slot.number(), slot.number())).collect();
-        self.moved.push((now, slots));
+        self.trials.begin(&slots);
+        self.moves.push((now, slots.len()));
+        self.cooldowns.push((now, slots));
         self.overloads.restart();
     }
 }

@@ -204,13 +204,15 @@ fn an_operator_that_takes_over_waits_for_the_cooldown() {
 }
 
 #[test]
-fn an_owner_that_reports_no_load_is_named_and_gets_no_more() {
+fn an_owner_that_reports_no_load_is_named_and_gets_a_single_slot() {
     let mut planner = balanced(3);
     let loads = loads(&planner, &[&[], &[1000; 100], &[1000; 100]]);
-    for round in 1..6 {
-        planner.set_loads(at(round * ROUND), loads.clone());
-    }
-    assert_eq!(planner.propose(at(6 * ROUND)), Ok(None));
+    let moved = (1..6).map(|round| {
+        let reported = slowed(&loads, &slots(&planner, 1), 0);
+        play_round(&mut planner, round, &reported)
+    });
+    assert_eq!(moved.sum::<u16>(), 1, "only the slot of its trial");
+    let loads = slowed(&loads, &slots(&planner, 1), 0);
     assert_eq!(planner.state().owners.without_load, ["agent-001"]);
 
     let of_others = [(
@@ -286,4 +288,90 @@ fn an_overload_is_reported_from_its_second_minute_until_it_ends() {
     reported.dedup();
     let budget = (crate::load::Obstacle::Budget, "agent-001".to_owned());
     assert_eq!(reported, [None, Some(budget), None]);
+}
+
+/// The loads if the owner of these slots shows only so many percent of theirs.
+fn slowed(loads: &Loads, slots: &SlotSet, percent: u64) -> Loads {
+    let mut shown = Loads::default();
+    for slot in SlotSet::full().iter() {
+        let percent = if slots.contains(slot) { percent } else { 100 };
+        shown.add(slot, loads.of(slot) * percent / 100);
+    }
+    shown
+}
+
+#[test]
+fn a_slow_owner_gets_one_step_and_then_one_slot_after_each_pause() {
+    let mut planner = balanced(3);
+    let users = loads(&planner, &[&[500; 40], &[500; 40], &[500; 40]]);
+    // Reports show a move only in the third round after it.
+    let mut owned = vec![slots(&planner, 1); 2];
+    let moves = (1..=120).filter_map(|round| {
+        owned.push(slots(&planner, 1));
+        let reported = slowed(&users, &owned.remove(0), 33);
+        let moved = play_round(&mut planner, round, &reported);
+        (moved > 0).then_some((round, moved))
+    });
+    let moves = Vec::from_iter(moves);
+    let (rounds, counts): (Vec<_>, Vec<_>) = moves.into_iter().unzip();
+    assert_eq!(counts, [3, 1, 1]);
+    assert!(
+        rounds[1] > rounds[0] + 30 && rounds[2] > rounds[1] + 60,
+        "{rounds:?}"
+    );
+    assert!(planner.state().owners.without_load.is_empty());
+}
+
+#[test]
+fn an_owner_whose_hot_key_has_ended_gets_load_again() {
+    let mut planner = balanced(4);
+    let steady = loads(&planner, &[&[], &[400; 12], &[400; 12], &[400; 12]]);
+    let mut hot = steady.clone();
+    hot.add(slots(&planner, 1).iter().next().unwrap(), 4800);
+    for round in 1..=20 {
+        play_round(&mut planner, round, if round < 4 { &hot } else { &steady });
+        assert!(planner.state().owners.without_load.is_empty());
+    }
+    assert!(load_of(&planner, &steady, 1) >= 8 * 400);
+}
+
+#[test]
+fn a_failover_ends_the_cooldown_of_its_slots() {
+    let mut planner = balanced(3);
+    let heavy = loads(&planner, &[&[3000, 3000], &[], &[3000]]);
+    let moved = (1..=4).map(|round| play_round(&mut planner, round, &heavy));
+    assert_eq!(moved.sum::<u16>(), 1);
+    let received = slots(&planner, 2)
+        .iter()
+        .find(|slot| heavy.of(*slot) > 0)
+        .unwrap();
+    die(&mut planner, 5 * ROUND, [2]);
+    step(&mut planner, 5 * ROUND + 2000);
+
+    // Its next owner also has a slot that cannot be shared with it.
+    let (member, _) = planner.map().unwrap().owner_of(received).unwrap();
+    let (owner, mut loads) = (member.uid, Loads::default());
+    loads.add(received, 3000);
+    loads.add(
+        member
+            .slots()
+            .iter()
+            .find(|slot| *slot != received)
+            .unwrap(),
+        4000,
+    );
+    loads.add(
+        slots(&planner, 4 - owner.as_bytes()[0])
+            .iter()
+            .next()
+            .unwrap(),
+        1000,
+    );
+    for round in 6..=20 {
+        play_round(&mut planner, round, &loads);
+    }
+    assert_ne!(
+        planner.map().unwrap().owner_of(received).unwrap().0.uid,
+        owner
+    );
 }

@@ -75,7 +75,8 @@ fn a_pod_that_reports_no_load_does_not_collect_the_work() {
         .owners()
         .find(|(_, pod)| pod.defect.is_some())
         .unwrap();
-    assert!(cluster.served().get(&uid).unwrap().len() <= 1821);
+    // Each trial gives it one slot, and there is time for three.
+    assert!(cluster.served().get(&uid).unwrap().len() <= 1821 + 3);
 }
 
 #[test]
