@@ -2291,8 +2291,8 @@ spec:
                 description: Slots suspected of crashing their owners, while the cluster
                   is Frozen/OwnersDyingInSequence.
                 items:
-                  description: Slots whose owners failed one after another. Only the
-                    last of these pods gets them.
+                  description: Slots whose owners failed one after another. They have
+                    no owner until they are tried again.
                   properties:
                     failedPods:
                       description: The last eight pods that failed while owning these
@@ -2311,6 +2311,11 @@ spec:
                       type: string
                     slots:
                       description: Quarantined slots, such as `0-99,150`.
+                      type: string
+                    until:
+                      description: Time at which the slots are tried again.
+                      format: date-time
+                      nullable: true
                       type: string
                   required:
                   - failedPods

@@ -18,14 +18,16 @@ pub struct Inheritance {
     pub are_holds_without_end: bool,
 }
 
-/// Slots that may kill their owner, and so go to one pod only.
+/// Slots that may kill their owner, and so have none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuarantinedSlots {
-    /// That pod. It is the last one that failed.
+    /// The last pod that failed.
     pub pod: Uid,
     pub slots: SlotSet,
     /// Names of the pods that failed with these slots, in that order.
     pub failed_pods: Vec<String>,
     /// When the last of them failed.
     pub since: Instant,
+    /// When the slots are tried again.
+    pub until: Instant,
 }

@@ -144,8 +144,13 @@ impl Pool {
     }
 
     /// The same moves, but those of slots in use lead to the pods that have the fewest.
-    pub(crate) fn spread(&self, moves: Vec<Reassignment>, in_use: &SlotSet) -> Vec<Reassignment> {
-        spread::spread(&self.snapshot, moves, in_use)
+    pub(crate) fn spread(
+        &self,
+        moves: Vec<Reassignment>,
+        in_use: &SlotSet,
+        set_aside: &BTreeMap<Uid, SlotSet>,
+    ) -> Vec<Reassignment> {
+        spread::spread(&self.snapshot, moves, in_use, set_aside)
     }
 
     /// The owners that have more than their share, each with the number of slots above it.

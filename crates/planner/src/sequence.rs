@@ -7,9 +7,10 @@
 //!       1                        2, within SEQUENCE_WINDOW         3, within SEQUENCE_WINDOW
 //! ```
 //!
-//! Slots leave the chain when they move away from a living owner. An agent leaves it when it is a
-//! member again, so agents that are killed at random and return never make a chain of three. A
-//! selected pod stays in it, because its container is restarted long before the next one dies.
+//! Slots that have not been in quarantine leave the chain when they move away from a living owner.
+//! An agent leaves it when it is a member again, so agents that are killed at random and return
+//! never make a chain of three. A selected pod stays in it, because its container is restarted long
+//! before the next one dies.
 //!
 //! A crashed pod gets its successors at once, before their own agents can have said that they live.
 //! So a successor that is found dead right afterwards may have been dead already, and is no victim.
@@ -27,7 +28,9 @@ use crate::Changes;
 
 /// A death counts for slots that the dead owner took over at most this long ago.
 pub(crate) const SEQUENCE_WINDOW: Duration = Duration::from_secs(30);
-/// If owners of the same slots died one after another, these slots do not move for this time.
+/// A pod that crashes by itself rarely does so this soon after it took over certain slots.
+const PROMPTLY: Duration = Duration::from_secs(5);
+/// If agents that owned the same slots died one after another, no slots move for this time.
 pub(crate) const SEQUENCE_PAUSE: Duration = Duration::from_secs(60);
 /// A pod that died together with another one has lost its slots this long after the other: its
 /// agent has probed it, and the operator has waited for further deaths.
@@ -47,23 +50,43 @@ pub(crate) struct Sequence {
     pub(crate) slots: SlotSet,
     victims: Vec<Victim>,
     pub(crate) last_death: Instant,
+    /// The length of their last quarantine; zero before the first.
+    pub(crate) pause: Duration,
+    /// How many of the last victims died within [`PROMPTLY`] of taking the slots over.
+    prompt_deaths: usize,
     /// The last victim's successors were named at once, and may have been dead already.
     has_unproven_successors: bool,
 }
 
 impl Sequence {
     /// A sequence whose last victim got no successors.
-    pub(crate) fn stopped(slots: SlotSet, victims: Vec<Victim>, last_death: Instant) -> Self {
+    pub(crate) fn stopped(
+        slots: SlotSet,
+        victims: Vec<Victim>,
+        last_death: Instant,
+        pause: Duration,
+    ) -> Self {
         Self {
             slots,
             victims,
             last_death,
+            pause,
+            prompt_deaths: SEQUENCE_DEATHS,
             has_unproven_successors: false,
         }
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
         self.victims.iter().map(|(_, name)| name.clone()).collect()
+    }
+
+    /// Whether the last two victims died promptly.
+    pub(crate) fn is_prompt(&self) -> bool {
+        self.prompt_deaths + 1 >= SEQUENCE_DEATHS
+    }
+
+    pub(crate) fn last_victim(&self) -> Option<Uid> {
+        self.victims.last().map(|(uid, _)| *uid)
     }
 
     /// Drops the victims whose crashes these slots cannot have caused. Returns whether enough are
@@ -80,7 +103,7 @@ impl Sequence {
 
     /// The sequence of these slots after the death of their owner. An owner that dies again and
     /// again counts once.
-    fn lengthened(&self, now: Instant, victim: &Victim, slots: &SlotSet) -> Self {
+    pub(crate) fn lengthened(&self, now: Instant, victim: &Victim, slots: &SlotSet) -> Self {
         let mut victims = self.victims.clone();
         if !self.excuses_death(now) {
             victims.retain(|earlier| earlier != victim);
@@ -90,6 +113,12 @@ impl Sequence {
             slots: self.slots.intersection(slots),
             victims,
             last_death: now,
+            pause: self.pause,
+            prompt_deaths: if now <= self.last_death + PROMPTLY {
+                self.prompt_deaths + 1
+            } else {
+                0
+            },
             has_unproven_successors: false,
         }
     }
@@ -109,7 +138,9 @@ impl DeathSequences {
         self.sequences
             .retain(|sequence| now <= sequence.last_death + SEQUENCE_WINDOW);
         for sequence in &mut self.sequences {
-            sequence.slots.remove(&changes.rebalanced);
+            if sequence.pause.is_zero() {
+                sequence.slots.remove(&changes.rebalanced);
+            }
             sequence
                 .victims
                 .retain(|(uid, _)| map.member(*uid).is_none_or(|member| member.failed));
@@ -145,6 +176,8 @@ impl DeathSequences {
                 slots: slots.clone(),
                 victims: vec![victim.clone()],
                 last_death: now,
+                pause: Duration::ZERO,
+                prompt_deaths: 0,
                 has_unproven_successors,
             };
             for sequence in &mut self.sequences {
@@ -175,6 +208,11 @@ impl DeathSequences {
         self.suspected_until().is_some_and(|until| now < until)
     }
 
+    pub(crate) fn have_pods_failed_together(&self, now: Instant) -> bool {
+        self.failed_together
+            .is_some_and(|at| now < at + SEQUENCE_WINDOW)
+    }
+
     /// The slots for which this death is the third, if there are any.
     pub(crate) fn third_death(
         &self,
@@ -182,20 +220,27 @@ impl DeathSequences {
         victim: &Victim,
         slots: &SlotSet,
         may_blame: impl Fn(Uid, &SlotSet) -> bool,
+        is_convincing: impl Fn(&Sequence) -> bool,
     ) -> Option<Sequence> {
         let recent = self.sequences.iter().filter(|sequence| {
             now <= sequence.last_death + SEQUENCE_WINDOW
                 && sequence.victims.len() + 1 >= SEQUENCE_DEATHS
-                && sequence.victims.last() != Some(victim)
+                && (sequence.victims.last() != Some(victim) || !sequence.pause.is_zero())
         });
-        recent
+        let (tried, new): (Vec<_>, Vec<_>) = recent
             .map(|sequence| sequence.lengthened(now, victim, slots))
             .filter(|sequence| may_blame(victim.0, &sequence.slots))
+            .filter(is_convincing)
             .filter_map(|mut sequence| sequence.retain_victims(&may_blame).then_some(sequence))
-            .reduce(|first, next| Sequence {
-                slots: first.slots.union(&next.slots),
-                ..first
-            })
+            .partition(|sequence| !sequence.pause.is_zero());
+        // Slots that are tried after a quarantine explain the death, so no others are blamed.
+        let blamed = if tried.is_empty() { new } else { tried };
+        blamed.into_iter().reduce(|first, next| Sequence {
+            slots: first.slots.union(&next.slots),
+            pause: first.pause.max(next.pause),
+            prompt_deaths: first.prompt_deaths.max(next.prompt_deaths),
+            ..first
+        })
     }
 
     /// Lets the slots of a stopped sequence move again. The next death of one of their owners stops

@@ -110,7 +110,7 @@ struct Placement {
     pool_size: usize,
     /// Whether shares are evened out. Otherwise only slots without an owner move.
     balances: bool,
-    /// Slots that were in quarantine when the round began.
+    /// Slots that were tested or in quarantine when the round began.
     suspects: SlotSet,
     /// Set where slots in use stay.
     pinned: Option<PinnedSlots>,
@@ -290,7 +290,7 @@ impl Stages {
         let third = dead.find_map(|member| {
             let victim = (member.uid, member.name.clone());
             self.sequences
-                .third_death(facts.now, &victim, &member.slots(), |_, _| true)
+                .third_death(facts.now, &victim, &member.slots(), |_, _| true, |_| true)
         });
         self.freezes
             .assess(facts, &dispositions, third.map(|sequence| sequence.names()));
@@ -356,8 +356,7 @@ impl Stages {
         let mut cells = self.roles.judge(facts, dispositions, maps);
         let has_promotions = copies::keep_promoted(&mut cells, drafts);
         let suspects = self.quarantine.slots();
-        self.quarantine
-            .update(facts, &mut self.sequences, &mut cells);
+        self.quarantine.update(facts, &mut self.sequences, &cells);
         self.roles.update(facts, &cells);
 
         let dead_pods = |(draft, cell): (&Draft, _)| local_failover::dead_pods(&draft.before, cell);
@@ -450,7 +449,7 @@ impl Stages {
                 }
                 _ => (pool.by_count(Reach::Ownerless)?, None),
             };
-            let moves = pool.spread(moves, facts.usage.reported());
+            let moves = pool.spread(moves, facts.usage.reported(), &self.quarantine.tests());
             pool.carry_out(drafts, &moves, load_gain);
         }
         if let Some(pinned) = placement.pinned {

@@ -304,6 +304,7 @@ fn quarantines(cell: &CellStatus) -> Vec<QuarantineStatus> {
                 .collect(),
             pod_uid: quarantine.pod.to_string(),
             since: Time(cell.clock.second(quarantine.since)),
+            until: Some(Time(cell.clock.second(quarantine.until))),
         }
     });
     entries.collect()

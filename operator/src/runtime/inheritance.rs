@@ -20,6 +20,7 @@ pub(super) fn of(status: &GossipClusterStatus, inventory: &Inventory) -> Inherit
             slots: entry.slots.parse().ok()?,
             failed_pods: entry.failed_pods.clone(),
             since: clock.instant(entry.since.0),
+            until: clock.instant(entry.until.as_ref().unwrap_or(&entry.since).0),
         })
     };
     let waiting = status

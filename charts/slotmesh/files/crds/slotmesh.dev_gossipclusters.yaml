@@ -1398,8 +1398,8 @@ spec:
                   Frozen/OwnersDyingInSequence.
                 items:
                   description: >-
-                    Slots whose owners failed one after another. Only the last of these pods gets
-                    them.
+                    Slots whose owners failed one after another. They have no owner until they are
+                    tried again.
                   properties:
                     failedPods:
                       description: The last eight pods that failed while owning these slots, in order.
@@ -1417,6 +1417,11 @@ spec:
                       type: string
                     slots:
                       description: Quarantined slots, such as `0-99,150`.
+                      type: string
+                    until:
+                      description: Time at which the slots are tried again.
+                      format: date-time
+                      nullable: true
                       type: string
                   required:
                   - failedPods

@@ -9,7 +9,7 @@ pub const QUARANTINES_MAX: usize = 32;
 /// Names in `failedPods` of each entry.
 pub const FAILED_PODS_MAX: usize = 8;
 
-/// Slots whose owners failed one after another. Only the last of these pods gets them.
+/// Slots whose owners failed one after another. They have no owner until they are tried again.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct QuarantineStatus {
@@ -23,4 +23,7 @@ pub struct QuarantineStatus {
     pub pod_uid: String,
     /// Time at which that pod failed.
     pub since: Time,
+    /// Time at which the slots are tried again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Time>,
 }

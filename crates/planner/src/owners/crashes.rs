@@ -1,5 +1,8 @@
 //! Which slots can be to blame for the crashes of a pod. A poison key is present at every crash of
 //! its victim, so a pod that also crashes without a slot is no evidence against that slot.
+//!
+//! That holds for a single key. With several, each crash can have another cause, so only a crash
+//! without any slots shows that a pod fails by itself.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +39,12 @@ impl Crash {
 pub(super) struct Crashes(BTreeMap<Uid, Crash>);
 
 impl Crashes {
-    pub(super) fn update(&mut self, now: Instant, cells: &[JudgedCell<'_>]) {
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        cells: &[JudgedCell<'_>],
+        may_be_several_keys: bool,
+    ) {
         let mut before = std::mem::take(&mut self.0);
         before.retain(|_, last| now < last.healthy_since.unwrap_or(now) + SEQUENCE_PAUSE);
         for judged in cells.iter().flat_map(|cell| &cell.owners) {
@@ -57,21 +65,25 @@ impl Crashes {
                 Some(last) if run_began > Some(last.owned_at) => Crash::with(SlotSet::empty(), now),
                 Some(last) => last,
             };
+            if fails && may_be_several_keys {
+                crash.blamed = SlotSet::full();
+            }
             crash.healthy_since = crash.healthy_since.or(judged.is_healthy().then_some(now));
             self.0.insert(uid, crash);
         }
     }
 
-    /// Attributes a pod's crash to its slots in quarantine, unless it had none. That crash clears
-    /// no other slots, or two poison keys would keep releasing each other.
-    pub(super) fn explain(&mut self, now: Instant, uid: Uid) {
-        let crash = self
-            .0
-            .entry(uid)
-            .or_insert(Crash::with(SlotSet::full(), now));
-        if !crash.blamed.is_empty() {
-            (crash.slots, crash.blamed) = (SlotSet::full(), SlotSet::full());
-        }
+    pub(super) fn has_crashed(&self, uid: Uid) -> bool {
+        self.0.contains_key(&uid)
+    }
+
+    /// Whether some slot among these was there at the last crash of every pod.
+    pub(super) fn were_all_with(&self, slots: &SlotSet) -> bool {
+        let crashes = self.0.values();
+        let common = crashes.fold(slots.clone(), |common, crash| {
+            common.intersection(&crash.slots)
+        });
+        !common.is_empty()
     }
 
     pub(super) fn may_blame(&self, uid: Uid, slots: &SlotSet) -> bool {

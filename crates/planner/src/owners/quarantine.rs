@@ -1,53 +1,81 @@
-//! Slots that have killed three selected pods in a row ([`crate::sequence`]) stay with the last of
-//! them, which gets no others. While that pod is down they have no owner, because agents would name
-//! provisional owners for a dead one. All other slots are served and balanced as usual.
+//! Finds the slots whose keys kill their owners, and keeps them away from all pods for a while.
 //!
-//! After a pause the suspect slots are divided among the other pods. If that kills one more, only
-//! its part stays suspect. So each try narrows them down, until one slot is left. Pods that
-//! [also crash without them](super::crashes) do not count.
+//! ```text
+//!   third death in a row ──▶ test ── that pod fails too ──▶ quarantine ──▶ divided among the pods
+//!                             │                                 ▲             │          │
+//!                             ▼ it survives                     └─ one fails ─┘          ▼
+//!                         no suspicion                                               all survive
+//! ```
+//!
+//! Pods in a crash loop also die [in a row](crate::sequence). So the slots are first tested on the
+//! pod that has run the longest. If all pods have crashed, there is no test, and the deaths must
+//! either be prompt, or be the only ones. In quarantine the slots have no owner, and all pods work
+//! as usual. When a try kills one more pod, only its part stays suspect, for twice as long. Pods
+//! that [also crash without the slots](super::crashes) do not count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::slot::SlotSet;
-use slotmesh_mesh::time::Instant;
 
 use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::liveness::pods::{Liveness, Pending};
-use crate::sequence::{DeathSequences, SEQUENCE_PAUSE, SEQUENCE_WINDOW, Sequence};
+use crate::sequence::{DeathSequences, SEQUENCE_WINDOW, Sequence};
 use crate::{Inventory, QuarantinedSlots, some};
 
 use super::crashes::Crashes;
-use super::roles::{JudgedCell, Reason, Role};
+use super::roles::{Judged, JudgedCell, Role};
 
-/// The pause for a single slot. It is long because another try cannot narrow the slot down.
-const LONG_PAUSE: Duration = Duration::from_secs(600);
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// Runs of slots that the message lists.
 const RUNS_MAX: usize = 8;
 
 #[derive(Clone, Debug)]
 struct Suspects {
     sequence: Sequence,
-    /// Since when their owner has survived them.
-    survives_since: Option<Instant>,
+    /// The pod that tests them; `None` in quarantine.
+    tester: Option<Uid>,
 }
 
-impl From<Sequence> for Suspects {
-    fn from(sequence: Sequence) -> Self {
+impl Suspects {
+    fn quarantined(mut sequence: Sequence) -> Self {
+        sequence.pause = (2 * sequence.pause).clamp(PAUSE_MIN, PAUSE_MAX);
         Self {
             sequence,
-            survives_since: None,
+            tester: None,
         }
     }
+
+    /// Whether another operator, which knows nothing of them, has given them away.
+    fn are_given_away(&self, cells: &[JudgedCell<'_>]) -> bool {
+        let may_own = [self.tester, self.sequence.last_victim()];
+        pods(cells).any(|Judged { owner, .. }| {
+            !may_own.contains(&Some(owner.uid))
+                && !owner.slots.intersection(&self.sequence.slots).is_empty()
+        })
+    }
+}
+
+/// What a round decides about suspect slots.
+enum Decision {
+    Stay,
+    Quarantine,
+    /// They move like all others, and the next death of one of their owners stops them again.
+    Resume,
+    Clear,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Quarantine {
-    /// By the pod that owns them.
-    suspects: BTreeMap<Uid, Suspects>,
+    suspects: Vec<Suspects>,
     crashes: Crashes,
+}
+
+fn pods<'a, 'cell>(cells: &'a [JudgedCell<'cell>]) -> impl Iterator<Item = &'a Judged<'cell>> {
+    cells.iter().flat_map(|cell| &cell.owners)
 }
 
 impl Quarantine {
@@ -57,15 +85,19 @@ impl Quarantine {
             let mut pods = selected.flat_map(|selected| &selected.pods);
             // A pod that is gone cannot fail again, so its UID does not matter.
             let found = pods.find(|(_, pod)| pod.name == name);
-            (
-                found.map_or(Uid::from_bytes([0; 16]), |(uid, _)| *uid),
-                name,
-            )
+            (found.map_or(Uid::NIL, |(uid, _)| *uid), name)
         };
         let suspects = quarantines.into_iter().map(|known| {
-            let victims = known.failed_pods.into_iter().map(victim).collect();
-            let sequence = Sequence::stopped(known.slots, victims, known.since);
-            (known.pod, sequence.into())
+            let mut victims = Vec::from_iter(known.failed_pods.into_iter().map(victim));
+            if let Some((uid, _)) = victims.last_mut() {
+                *uid = known.pod;
+            }
+            let pause = known.until.saturating_since(known.since);
+            let pause = pause.clamp(PAUSE_MIN, PAUSE_MAX);
+            Suspects {
+                sequence: Sequence::stopped(known.slots, victims, known.since, pause),
+                tester: None,
+            }
         });
         Self {
             suspects: suspects.collect(),
@@ -73,112 +105,172 @@ impl Quarantine {
         }
     }
 
+    fn in_quarantine(&self) -> impl Iterator<Item = &Sequence> {
+        let suspects = self.suspects.iter();
+        suspects.filter_map(|suspects| suspects.tester.is_none().then_some(&suspects.sequence))
+    }
+
     pub(crate) fn report(&self) -> Vec<QuarantinedSlots> {
-        let quarantines = self
-            .suspects
-            .iter()
-            .map(|(uid, suspects)| QuarantinedSlots {
-                pod: *uid,
-                slots: suspects.sequence.slots.clone(),
-                failed_pods: suspects.sequence.names(),
-                since: suspects.sequence.last_death,
-            });
+        let quarantines = self.in_quarantine().map(|sequence| QuarantinedSlots {
+            pod: sequence.last_victim().unwrap_or(Uid::NIL),
+            slots: sequence.slots.clone(),
+            failed_pods: sequence.names(),
+            since: sequence.last_death,
+            until: sequence.last_death + sequence.pause,
+        });
         quarantines.collect()
     }
 
-    /// Begins and ends quarantines, and keeps their pods from taking other slots.
+    /// Begins and ends tests and quarantines.
     pub(crate) fn update(
         &mut self,
         facts: &Facts<'_>,
         sequences: &mut DeathSequences,
-        cells: &mut [JudgedCell<'_>],
+        cells: &[JudgedCell<'_>],
     ) {
-        let mut before = std::mem::take(&mut self.suspects);
-        // Another operator, which knows of no quarantine, may have given the slots away.
-        before.retain(|uid, suspects| {
-            let owners = cells.iter().flat_map(|cell| &cell.owners);
-            let mut others = owners
-                .map(|judged| judged.owner)
-                .filter(|judged| judged.uid != *uid);
-            others.all(|other| {
-                other
-                    .slots
-                    .intersection(&suspects.sequence.slots)
-                    .is_empty()
-            })
-        });
-        self.crashes.update(facts.now, cells);
-        for judged in cells.iter().flat_map(|cell| &cell.owners) {
-            let owner = judged.owner;
-            if judged.role() == Role::Fails && !before.contains_key(&owner.uid) {
-                let victim = (owner.uid, owner.name.clone());
-                let may_blame = |uid, slots: &SlotSet| self.crashes.may_blame(uid, slots);
-                let third = sequences.third_death(facts.now, &victim, &owner.slots, may_blame);
-                before.extend(third.map(|sequence| (owner.uid, sequence.into())));
-            }
-        }
-        for uid in before.keys() {
-            self.crashes.explain(facts.now, *uid);
-        }
-        let may_blame = |uid, slots: &SlotSet| self.crashes.may_blame(uid, slots);
-        for judged in cells.iter_mut().flat_map(|cell| &mut cell.owners) {
-            let owner = judged.owner;
-            let Some(mut suspects) = before.remove(&owner.uid) else {
+        let may_be_several_keys =
+            self.in_quarantine().next().is_some() || sequences.have_pods_failed_together(facts.now);
+        self.crashes.update(facts.now, cells, may_be_several_keys);
+        for mut suspects in std::mem::take(&mut self.suspects) {
+            if suspects.are_given_away(cells) {
                 continue;
-            };
-            let is_cleared = !suspects.sequence.retain_victims(may_blame)
-                || !may_blame(owner.uid, &suspects.sequence.slots);
-            let pause = match suspects.sequence.slots.len() {
-                1 => LONG_PAUSE,
-                _ => SEQUENCE_PAUSE,
-            };
-            let since = suspects.survives_since.unwrap_or(facts.now);
-            let survives = judged.is_healthy()
-                || matches!(judged.liveness, Liveness::Unknown(Pending::MayBeBlocked, _));
-            suspects.survives_since = survives.then_some(since);
-            match suspects.survives_since {
-                // The pod terminates or its node is lost, so no key is to blame.
-                _ if judged.role() == Role::Ends || judged.evidence.is_node_lost() => {}
-                Some(since) if facts.is_due_or_schedule(since + SEQUENCE_WINDOW) => {}
-                _ if is_cleared => sequences.resume(facts.now, suspects.sequence),
-                None if facts.is_due_or_schedule(suspects.sequence.last_death + pause) => {
-                    sequences.resume(facts.now, suspects.sequence);
-                }
-                _ => {
-                    judged.add(Reason::Quarantine);
-                    self.suspects.insert(owner.uid, suspects);
-                }
             }
+            match self.decide(facts, &mut suspects, cells) {
+                Decision::Stay => self.suspects.push(suspects),
+                Decision::Quarantine => {
+                    self.suspects.push(Suspects::quarantined(suspects.sequence))
+                }
+                Decision::Resume => sequences.resume(facts.now, suspects.sequence),
+                Decision::Clear => {}
+            }
+        }
+        for cell in cells {
+            for judged in cell.owners.iter().filter(|pod| pod.role() == Role::Fails) {
+                self.suspect_slots_of(facts, sequences, cell, judged);
+            }
+        }
+        for Suspects { sequence, tester } in &self.suspects {
+            let time = tester.map_or(sequence.pause, |_| SEQUENCE_WINDOW);
+            facts.is_due_or_schedule(sequence.last_death + time);
         }
     }
 
-    /// Ends the quarantine of a pod whose keys have a copy: to divide its slots would discard them.
-    pub(crate) fn release(&mut self, uid: Uid) {
-        self.suspects.remove(&uid);
+    fn decide(
+        &self,
+        facts: &Facts<'_>,
+        suspects: &mut Suspects,
+        cells: &[JudgedCell<'_>],
+    ) -> Decision {
+        let sequence = &mut suspects.sequence;
+        let pod = suspects.tester.or(sequence.last_victim());
+        let pod = pods(cells).find(|judged| Some(judged.owner.uid) == pod);
+        // The pod that replaces it may have a fix. And no key makes Kubernetes lose a node.
+        let pod = pod.filter(|pod| pod.role() != Role::Ends && !pod.evidence.is_node_lost());
+        let is_plausible = sequence.retain_victims(|uid, slots| self.crashes.may_blame(uid, slots));
+        let Some(pod) = pod.filter(|_| is_plausible) else {
+            return Decision::Resume;
+        };
+        let has_lasted = |time| facts.now >= sequence.last_death + time;
+        let survives =
+            pod.is_healthy() || matches!(pod.liveness, Liveness::Unknown(Pending::MayBeBlocked, _));
+        match suspects.tester {
+            None if has_lasted(sequence.pause) => Decision::Resume,
+            None => Decision::Stay,
+            Some(_) if survives && has_lasted(SEQUENCE_WINDOW) => Decision::Clear,
+            Some(_) if survives => Decision::Stay,
+            Some(uid)
+                if pod.role() == Role::Fails && self.crashes.may_blame(uid, &sequence.slots) =>
+            {
+                let victim = (uid, pod.owner.name.clone());
+                *sequence = sequence.lengthened(facts.now, &victim, &pod.owner.slots);
+                // The pod has failed before the map with its test was recorded.
+                if sequence.slots.is_empty() {
+                    return Decision::Clear;
+                }
+                Decision::Quarantine
+            }
+            Some(_) => Decision::Resume,
+        }
     }
 
-    /// Assigns the suspect slots of a cell to their pod while that is healthy, and otherwise leaves
-    /// them ownerless.
+    /// Sets aside the slots for which the failure of this pod is at least the third in a row.
+    fn suspect_slots_of(
+        &mut self,
+        facts: &Facts<'_>,
+        sequences: &DeathSequences,
+        cell: &JudgedCell<'_>,
+        failed: &Judged<'_>,
+    ) {
+        let victim = (failed.owner.uid, failed.owner.name.clone());
+        let slots = failed.owner.slots.difference(&self.slots());
+        let may_blame = |uid, slots: &SlotSet| self.crashes.may_blame(uid, slots);
+        let tester = self.choose_tester(cell);
+        let is_convincing = |sequence: &Sequence| {
+            tester.is_some() || sequence.is_prompt() || self.crashes.were_all_with(&sequence.slots)
+        };
+        let third = sequences.third_death(facts.now, &victim, &slots, may_blame, is_convincing);
+        let Some(sequence) = third else {
+            return;
+        };
+        let suspects = match tester.filter(|_| sequence.pause.is_zero()) {
+            None => Suspects::quarantined(sequence),
+            tester => Suspects { sequence, tester },
+        };
+        self.suspects.push(suspects);
+    }
+
+    /// The pod that is the least likely to crash by itself.
+    fn choose_tester(&self, cell: &JudgedCell<'_>) -> Option<Uid> {
+        let working = cell.owners.iter().filter(|pod| {
+            pod.takes_slots()
+                && !pod.owner.slots.is_empty()
+                && !self.crashes.has_crashed(pod.owner.uid)
+        });
+        let oldest = working.min_by_key(|judged| judged.evidence.pod.map(|pod| pod.running_since));
+        oldest.map(|judged| judged.owner.uid)
+    }
+
+    /// Clears the suspect slots of a pod whose keys have a copy: to divide them would discard it.
+    pub(crate) fn release(&mut self, uid: Uid) {
+        self.suspects
+            .retain(|suspects| suspects.tester.or(suspects.sequence.last_victim()) != Some(uid));
+    }
+
+    /// The suspect slots that each pod tests.
+    pub(crate) fn tests(&self) -> BTreeMap<Uid, SlotSet> {
+        let mut tests: BTreeMap<Uid, SlotSet> = BTreeMap::new();
+        for Suspects { sequence, tester } in &self.suspects {
+            if let Some(slots) = tester.map(|uid| tests.entry(uid).or_default()) {
+                *slots = slots.union(&sequence.slots);
+            }
+        }
+        tests
+    }
+
+    /// Gives the suspect slots of a cell to their testers, and takes the others from their owners.
     pub(crate) fn place(&self, draft: &mut Draft) {
-        for (uid, suspects) in &self.suspects {
-            let slots = suspects.sequence.slots.intersection(&draft.map.slots);
-            let slots = slots.difference(&draft.map.outgoing().union(&draft.map.held()));
-            match suspects.survives_since {
-                Some(_) => draft.assign(&[(*uid, slots)].into()),
+        for Suspects { sequence, tester } in &self.suspects {
+            let slots = sequence
+                .slots
+                .intersection(&draft.map.slots)
+                .difference(&draft.map.outgoing().union(&draft.map.held()));
+            match tester {
+                Some(uid) => draft.assign(&[(*uid, slots)].into()),
                 None => draft.vacate(&slots),
             }
         }
     }
 
+    /// The slots that are tested or in quarantine.
     pub(crate) fn slots(&self) -> SlotSet {
         self.suspects
-            .values()
+            .iter()
             .map(|suspects| &suspects.sequence.slots)
             .collect()
     }
 
     pub(crate) fn message(&self, namespace: &str) -> Option<String> {
-        let first = &self.suspects.values().next()?.sequence;
+        let first = self.in_quarantine().next()?;
         let names = first.names();
         let (last, slots) = (names.last()?, &first.slots);
         let shown: SlotSet = slots.ranges().take(RUNS_MAX).collect();
@@ -189,11 +281,11 @@ impl Quarantine {
         Some(format!(
             "{} failed one after another, each within {} s of taking over the slots {shown}{more}. \
              Either a key in these slots crashes its owner, or all pods crash for another reason. \
-             Only {last} gets these slots until it survives them or the operator tries them on \
-             other pods. All such slots are listed in status.quarantines; next: kubectl -n \
-             {namespace} logs {last} --previous",
+             These slots have no owner for {} s, and are then tried again. All such slots are \
+             listed in status.quarantines; next: kubectl -n {namespace} logs {last} --previous",
             some(&names),
             SEQUENCE_WINDOW.as_secs(),
+            first.pause.as_secs(),
         ))
     }
 }

@@ -13,10 +13,9 @@
 //! | 9 | is to be a replica, or waits for its disk or for other servers † | Reserved | Keeps |
 //! | 10 | lacks a working agent, or is an agent beside its predecessor | AwaitsAgent | StandsBy |
 //! | 11 | has just restarted, or is in its [backoff](super::backoff) | Unstable | StandsBy |
-//! | 12 | has slots in [quarantine](super::quarantine) † | Quarantine | StandsBy |
-//! | 13 | is one of too many primaries † | Surplus | Retires |
-//! | 14 | is drained while a rollout delays balancing † | Drained | Ends |
-//! | 15 | any other | Healthy | Takes |
+//! | 12 | is one of too many primaries † | Surplus | Retires |
+//! | 13 | is drained while a rollout delays balancing † | Drained | Ends |
+//! | 14 | any other | Healthy | Takes |
 //!
 //! Rows with † depend on the roles of other pods, so later steps [add](Judged::add) them. If nobody
 //! can take the slots of a pod, it keeps them.
@@ -69,7 +68,6 @@ pub(crate) enum Reason {
     Reserved,
     AwaitsAgent,
     Unstable,
-    Quarantine,
     Surplus,
     Drained,
     Healthy,
@@ -86,7 +84,7 @@ impl Reason {
             Self::Terminating | Self::Drained => Role::Ends,
             Self::Refuses | Self::Failed => Role::Fails,
             Self::Withdrawn => Role::Unready,
-            Self::AwaitsAgent | Self::Unstable | Self::Quarantine => Role::StandsBy,
+            Self::AwaitsAgent | Self::Unstable => Role::StandsBy,
             Self::Surplus => Role::Retires,
             Self::Healthy => Role::Takes,
         }

@@ -19,6 +19,7 @@ pub(super) fn spread(
     snapshot: &Snapshot,
     mut moves: Vec<Reassignment>,
     in_use: &SlotSet,
+    set_aside: &BTreeMap<Uid, SlotSet>,
 ) -> Vec<Reassignment> {
     let mut planned: BTreeMap<Uid, u16> = BTreeMap::new();
     for step in &moves {
@@ -27,7 +28,7 @@ pub(super) fn spread(
     if planned.values().all(|count| *count == 0) {
         return moves;
     }
-    let mut due = fair_counts(snapshot, &planned, in_use);
+    let mut due = fair_counts(snapshot, &planned, in_use, set_aside);
     let mut surplus = Vec::new();
     for step in &mut moves {
         let mut slots = step.slots.intersection(in_use);
@@ -60,6 +61,7 @@ fn fair_counts(
     snapshot: &Snapshot,
     planned: &BTreeMap<Uid, u16>,
     in_use: &SlotSet,
+    set_aside: &BTreeMap<Uid, SlotSet>,
 ) -> BTreeMap<Uid, u16> {
     let turn = |uid: Uid, capacity: u16, had: u16, got: u16| {
         let fullness = (u64::from(had + got) << 32) / u64::from(capacity);
@@ -69,7 +71,8 @@ fn fair_counts(
     let takers = snapshot.owners.iter();
     let takers = takers.filter(|(_, owner)| owner.capacity > 0);
     let mut turns = BinaryHeap::from_iter(takers.map(|(uid, owner)| {
-        let had = owner.slots.intersection(in_use).len();
+        let owned = set_aside.get(uid).into_iter().chain([&owner.slots]);
+        let had = owned.map(|slots| slots.intersection(in_use).len()).sum();
         turn(*uid, owner.capacity, had, 0)
     }));
     let mut counts = BTreeMap::new();

@@ -589,22 +589,39 @@ fn a_slot_that_kills_its_owners_is_narrowed_down_while_the_others_are_served() {
     let mut cell = Cell::new(5);
     cell.run();
     let kills = |_: &str, slots: &SlotSet| slots.contains(Slot::new(7000).unwrap());
-    struggle(&mut cell, 15, kills);
-    let mut owners = BTreeSet::new();
-    for _ in 0..30 {
-        struggle(&mut cell, 1, kills);
-        owners.insert(cell.slots().into_iter().find(|(_, slots)| kills("", slots)));
-    }
-    assert_eq!(owners.len(), 2, "the chain has stopped");
-    assert!(owners.contains(&None), "or agents would pass the slot on");
-    assert!(cell.planner.report(at(cell.now)).served_slots() > 13_000);
+    struggle(&mut cell, 8, kills);
+    let [quarantine] = cell.report().quarantines.try_into().unwrap();
+    assert_eq!(
+        quarantine.failed_pods.len(),
+        4,
+        "three in a row, and the tester"
+    );
+    assert_eq!(quarantine.until, quarantine.since + Duration::from_secs(10));
+    assert!(cell.slots().values().all(|slots| !kills("", slots)));
+    assert!(
+        cell.slot_counts().iter().all(|count| *count > 3000),
+        "all pods work"
+    );
     struggle(&mut cell, 600, kills);
     let report = cell.planner.report(at(cell.now));
     assert!(report.served_slots() >= 16383);
     assert!(report.frozen[&FrozenCause::OwnersDyingInSequence].contains("slots 7000. "));
-    struggle(&mut cell, 400, |_, _| false);
+    struggle(&mut cell, 600, |_, _| false);
     assert!(cell.planner.state().frozen.is_empty());
     assert!(cell.counts().iter().all(|(_, count)| *count >= 3276));
+}
+
+#[test]
+fn slots_that_the_oldest_pod_survives_are_not_quarantined() {
+    let mut cell = Cell::new(6);
+    (101..=105).for_each(|n| cell.pod(n).running_since = Some(Duration::from_secs(1)));
+    cell.run();
+    for n in 101..=105 {
+        cell.states.insert(uid(n), ProbeState::Refuses);
+        cell.run_for(4000);
+        assert_eq!(cell.report().served_slots(), 16384);
+        assert!(cell.report().frozen.is_empty());
+    }
 }
 
 #[test]

@@ -604,6 +604,7 @@ pub fn whole_status() -> Value {
         },
         "quarantines": [{
             "slots": "7", "failedPods": ["a-0"], "podUid": "1", "since": "2026-01-01T00:00:00Z",
+            "until": "2026-01-01T00:00:10Z",
         }],
         "packetLoss": [{
             "fromNode": "a", "toNode": "b", "fromZone": "c", "toZone": "d",

@@ -259,8 +259,8 @@ fn overloaded(cell: &CellStatus) -> Option<Problem> {
              Raise their maxmemory, or add a server"
         }
         Obstacle::Pinned => {
-            "Its slots are pinned while it is unhealthy, lacks an agent, has recently failed or \
-             has slots in quarantine. Run: kubectl slotmesh doctor"
+            "Its slots are pinned while it is unhealthy, lacks an agent or has recently failed. \
+             Run: kubectl slotmesh doctor"
         }
         Obstacle::HeavySlots if cell.planner.hot_slot.is_some() => return None,
         Obstacle::HeavySlots => {

@@ -160,8 +160,8 @@ fn a_successor_that_was_dead_already_is_no_victim() {
 #[test]
 fn agents_wait_for_the_operator_while_a_key_may_be_killing_pods() {
     // After the first or the second death, the key may kill the first successor so fast that it
-    // seems to have been dead already.
-    for (is_too_fast_after, all_deaths) in [(None, 3), (Some(1), 4), (Some(2), 4)] {
+    // seems to have been dead already. The last death is that of the tester.
+    for (is_too_fast_after, all_deaths) in [(None, 4), (Some(1), 5), (Some(2), 5)] {
         let mut cell = Cell::new(12);
         cell.run();
         let mut deaths = 0;

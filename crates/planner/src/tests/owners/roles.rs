@@ -1,7 +1,6 @@
 //! Plays each row of the table in `owners/roles.rs`, and compares the outcome with its text.
 
 use super::*;
-use crate::{Inheritance, QuarantinedSlots};
 
 const POD: u8 = 104;
 
@@ -82,25 +81,12 @@ fn arrange(row: usize, cell: &mut Cell) {
             cell.run();
             probe(cell, POD, ProbeState::Answers);
         }
-        12 => {
-            let quarantines = vec![QuarantinedSlots {
-                pod: uid(POD),
-                slots: cell.slots()["rooms-104"].clone(),
-                failed_pods: Vec::from_iter(cell.slots().into_keys().skip(1)),
-                since: at(cell.now),
-            }];
-            cell.planner.inherit(Inheritance {
-                quarantines,
-                ..Inheritance::default()
-            });
-            cell.pod(POD).capacity = 50;
-        }
-        13 => set_primaries(cell, 3),
-        14 => {
+        12 => set_primaries(cell, 3),
+        13 => {
             cell.pod(101).revision = "b".into();
             cell.pod(POD).capacity = 0;
         }
-        15 => cell.pod(POD).capacity = 50,
+        14 => cell.pod(POD).capacity = 50,
         _ => panic!("row {row} has no test"),
     }
 }

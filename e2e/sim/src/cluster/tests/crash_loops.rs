@@ -34,7 +34,7 @@ fn pods_that_cannot_start_keep_no_slots_in_quarantine() {
         seconds.sum::<usize>()
     });
     assert!(
-        with == 0 && without > 100,
+        with == 0 && without > 10,
         "{with} s, and {without} s with the flaw"
     );
 }

@@ -37,6 +37,7 @@ fn slots_stay_in_quarantine() {
     outlasts_changes(one_cell(), |cluster| {
         cluster.inflict(Incident::Poison(Slot::new(5000)));
         cluster.time_until(|cluster| !cluster.report().quarantines.is_empty());
+        cluster.run_for(SECOND).unwrap();
     });
 }
 
