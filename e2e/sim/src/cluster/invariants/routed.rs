@@ -209,9 +209,6 @@ impl Cluster {
         });
         let planned = in_use.intersection(&of_living.map(|owner| &owner.slots).collect());
 
-        let quarantines = planner.report(self.now).quarantines;
-        let quarantined: SlotSet = quarantines.iter().map(|found| &found.slots).collect();
-
         // Each pod that takes slots: its name, capacity, slots in use, and whether it gains some.
         let mut takers = Vec::new();
         for map in &after {
@@ -230,8 +227,7 @@ impl Cluster {
                 let stays_well = |pod: &Pod| self.has_long_been_well(pod) && pod.ends_at.is_none();
                 let could_gain =
                     !gained.is_empty() && pod.is_some() || is_known && pod.is_some_and(stays_well);
-                // A pod with slots in quarantine gets no others.
-                if could_gain && owner.slots.intersection(&quarantined).is_empty() {
+                if could_gain {
                     takers.push((owner, u32::from(slots.intersection(in_use).len()), gains));
                 }
             }

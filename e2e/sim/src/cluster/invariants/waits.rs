@@ -14,8 +14,6 @@ use crate::cluster::{Cluster, Defect, Rule, Violation};
 const CAUGHT_UP: Duration = Duration::from_secs(5);
 /// The status has whole seconds.
 const ROUNDING: Duration = Duration::from_secs(1);
-/// No quarantine ends earlier, unless its pod is gone or a victim fails for another reason.
-const QUARANTINE_MIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Waits {
@@ -125,14 +123,9 @@ impl Cluster {
                 || victims.flat_map(|pod| &pod.crashes).any(|(at, cause)| {
                     *at > before.since && cause.is_none_or(|slot| !before.slots.contains(slot))
                 });
-            let must_last = stays
-                && !is_disproved
-                && self.now < before.since + QUARANTINE_MIN
-                && self.setup.store.is_none();
-            let lasts = report
-                .quarantines
-                .iter()
-                .any(|after| after.pod == before.pod);
+            let must_last =
+                stays && !is_disproved && self.now < before.until && self.setup.store.is_none();
+            let lasts = report.quarantines.iter().any(|after| after == before);
             Rule::NothingIsForgotten.demands(lasts || !must_last, || {
                 format!("the quarantine at {:?} has ended", before.failed_pods)
             })?;
