@@ -307,6 +307,7 @@ impl Run {
             let failures = process.probe(application, now);
             if failures != (pod.fails_readiness_probe, pod.fails_agents_probe) {
                 (pod.fails_readiness_probe, pod.fails_agents_probe) = failures;
+                pod.probes_changed_at = now;
                 kubernetes.changed(now);
                 self.cluster.mesh.disturb(now);
             }

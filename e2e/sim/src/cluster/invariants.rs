@@ -38,7 +38,8 @@ pub enum Rule {
     /// Always: the map that moves a slot says why, and names no other pod than its last owner. At
     /// rest: a pod that is named as previous owner lives.
     MovesAreTruthful,
-    /// Always, behind routers: a pod with a readiness probe gets slots only while it is Ready.
+    /// Always, behind routers: a pod with a readiness probe gets slots only while it is Ready, or,
+    /// if no pod is healthy, after it has been.
     ReadyBeforeSlots,
     /// Always, where the spec asks for it: a slot in use leaves a pod that is well only when the
     /// pod's time to terminate or drain is over, or routers have long been unheard. It must be

@@ -90,6 +90,8 @@ pub(super) struct Pod {
     /// It is overloaded, or is a Valkey server that was replaced or has been blocked for a while.
     pub(super) fails_readiness_probe: bool,
     pub(super) fails_agents_probe: bool,
+    /// When load last changed either of these two.
+    pub(super) probes_changed_at: Instant,
     /// Set where requests are simulated. Otherwise it reports a steady load.
     pub(super) measured_load: Option<MeasuredLoad>,
     /// Where slots in use stay, and in a store: when it first terminated or was drained, and when

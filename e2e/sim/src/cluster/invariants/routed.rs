@@ -50,7 +50,7 @@ impl Cluster {
             return Ok(());
         };
         if self.setup.readiness_probes {
-            self.check_readiness(before, map)?;
+            self.check_readiness(known, before, map)?;
         }
         self.trace.counts.overdue_maps += u64::from(changes.interrupted > 0);
         let mut owners = map.owners().map(|(_, owner)| owner);
@@ -120,7 +120,7 @@ impl Cluster {
         })
     }
 
-    fn check_readiness(&self, before: &Map, map: &Map) -> Result<(), Violation> {
+    fn check_readiness(&self, known: &[&Map], before: &Map, map: &Map) -> Result<(), Violation> {
         let is_hindered = self.now < self.ledger.hindered_at + LEARNING;
         // Slots that come from another cell were given to their owner by that cell's transfer.
         let gains = |owner: &&Owner| {
@@ -139,13 +139,40 @@ impl Cluster {
             let may_take = match pod.readiness {
                 Readiness::NotYet => false,
                 Readiness::Ready => true,
-                Readiness::Lost => is_hindered || self.now < pod.readiness_since + WATCHING,
+                Readiness::Lost => {
+                    is_hindered
+                        || self.now < pod.readiness_since + WATCHING
+                        || self.may_share_overload(known, pod)
+                }
             };
             Rule::ReadyBeforeSlots.demands(may_take, || {
                 format!("{} gets slots, and is not Ready", pod.name)
             })?;
         }
         Ok(())
+    }
+
+    /// Whether no listed pod is healthy, and this one has finished loading.
+    fn may_share_overload(&self, known: &[&Map], pod: &Pod) -> bool {
+        let is_healthy = |owner: &Owner| {
+            let pod = self.kubernetes.pods.get(&owner.uid);
+            pod.is_some_and(|pod| {
+                self.kubernetes.is_healthy(pod)
+                    && pod.readiness == Readiness::Ready
+                    && !pod.fails_agents_probe
+                    && self.now >= pod.readiness_since.max(pod.probes_changed_at) + FIRST_LOOK
+                    && self.has_working_agent(pod)
+                    && owner.capacity > 0
+            })
+        };
+        let has_just_crashed = pod
+            .crashes
+            .last()
+            .is_some_and(|(at, _)| self.now < *at + WATCHING);
+        let mut owners = known.iter().flat_map(|map| map.owners());
+        !self.setup.exclusive
+            && (pod.has_loaded() || has_just_crashed)
+            && !owners.any(|(_, owner)| is_healthy(owner))
     }
 
     fn check_use(&self, before: &Map, map: &Map) -> Result<(), Violation> {

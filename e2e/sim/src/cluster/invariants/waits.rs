@@ -188,7 +188,7 @@ impl Cluster {
     }
 
     /// Whether the agent beside a pod has been a member for longer than the last change.
-    fn has_working_agent(&self, pod: &Pod) -> bool {
+    pub(super) fn has_working_agent(&self, pod: &Pod) -> bool {
         let mut agents = self.kubernetes.pods.values();
         agents.any(|agent| {
             agent.is_agent

@@ -233,6 +233,7 @@ impl Kubernetes {
             has_synced: false,
             fails_readiness_probe: false,
             fails_agents_probe: false,
+            probes_changed_at: now,
             measured_load: None,
             leaving_since: None,
             ends_at: None,
