@@ -321,8 +321,9 @@ spec:
                       Percentage (1 to 100) above which multiple failures are treated as an external outage. If
                       more members fail, no slots move (Frozen/MassFailure) until the share has been below the
                       limit for 30 s. Members on nodes that Kubernetes also considers lost do not count, and their
-                      slots move. If more owners hang or are not Ready, they keep their slots. The same limit on
-                      dead owners disables provisional owners, and on dead agents disables `serviceFailover`.
+                      slots move. If more owners hang or are not Ready within 30 s, they keep their share of the
+                      slots. The same limit on dead owners disables provisional owners, and on dead agents
+                      disables `serviceFailover`.
                     format: int32
                     maximum: 100.0
                     minimum: 1.0
@@ -356,6 +357,16 @@ spec:
                     format: int32
                     maximum: 100.0
                     minimum: 1.0
+                    type: integer
+                  warmupSeconds:
+                    default: 0
+                    description: |-
+                      Seconds in which a new or restarted pod gets its share, in ten steps (0 to 3600). With 0, it
+                      gets it immediately. The slots of failed and terminating pods never wait. Has no effect with
+                      replicas or disks, or if the agents own the slots.
+                    format: int32
+                    maximum: 3600.0
+                    minimum: 0.0
                     type: integer
                 type: object
               cells:

@@ -256,8 +256,9 @@ pub struct BalancingSpec {
     /// Percentage (1 to 100) above which multiple failures are treated as an external outage. If
     /// more members fail, no slots move (Frozen/MassFailure) until the share has been below the
     /// limit for 30 s. Members on nodes that Kubernetes also considers lost do not count, and their
-    /// slots move. If more owners hang or are not Ready, they keep their slots. The same limit on
-    /// dead owners disables provisional owners, and on dead agents disables `serviceFailover`.
+    /// slots move. If more owners hang or are not Ready within 30 s, they keep their share of the
+    /// slots. The same limit on dead owners disables provisional owners, and on dead agents
+    /// disables `serviceFailover`.
     #[serde(default = "max_unhealthy_percent_default")]
     #[schemars(range(min = 1, max = 100))]
     pub max_unhealthy_percent: i32,
@@ -282,6 +283,13 @@ pub struct BalancingSpec {
     #[serde(default = "cooldown_seconds_default")]
     #[schemars(range(min = 10, max = 86400))]
     pub cooldown_seconds: i32,
+
+    /// Seconds in which a new or restarted pod gets its share, in ten steps (0 to 3600). With 0, it
+    /// gets it immediately. The slots of failed and terminating pods never wait. Has no effect with
+    /// replicas or disks, or if the agents own the slots.
+    #[serde(default)]
+    #[schemars(range(min = 0, max = 3600))]
+    pub warmup_seconds: i32,
 
     /// Delays moving a slot until it is idle, so that scaling and rollouts do not interrupt
     /// sessions. Without it, slots move whether they are in use or not. A dead pod's slots always
@@ -310,6 +318,7 @@ impl Default for BalancingSpec {
             tolerance_percent: tolerance_percent_default(),
             max_moves_per_minute: max_moves_per_minute_default(),
             cooldown_seconds: cooldown_seconds_default(),
+            warmup_seconds: 0,
             keep_slots_in_use: None,
         }
     }

@@ -66,9 +66,6 @@ pub enum Reach {
     Everything,
     /// Every owner comes as close to its share as it can while the slots in use stay.
     Idle,
-    /// Slots without an owner and those of drained owners get one, and owners that own nothing get
-    /// their share. All others stay where they are, because their load decides where they belong.
-    Arrivals,
     /// Slots without an owner get one. All others stay where they are, even with drained owners.
     Ownerless,
 }
@@ -249,32 +246,11 @@ fn receivers(
 /// Number of slots that each owner gives away, if it has so many that are not in use.
 fn given(snapshot: &Snapshot, quotas: &BTreeMap<Uid, u16>, reach: Reach) -> Vec<(Uid, u16)> {
     let quota = |uid: &Uid| quotas.get(uid).copied().unwrap_or(0);
-    let surplus = |(uid, owner): (&Uid, &OwnerSlots)| {
-        let surplus = owner.slots.len().saturating_sub(quota(uid));
-        (*uid, surplus, owner.capacity == 0)
-    };
-    let surpluses = snapshot.owners.iter().map(surplus);
+    let surplus =
+        |(uid, owner): (&Uid, &OwnerSlots)| (*uid, owner.slots.len().saturating_sub(quota(uid)));
     match reach {
         Reach::Ownerless => Vec::new(),
-        Reach::Everything | Reach::Idle => surpluses.map(|(uid, count, _)| (uid, count)).collect(),
-        Reach::Arrivals => {
-            let (drained, mut others): (Vec<_>, Vec<_>) =
-                surpluses.partition(|(.., is_drained)| *is_drained);
-            let arrived = snapshot
-                .owners
-                .iter()
-                .filter(|(_, owner)| owner.slots.is_empty());
-            let lacking: u16 = arrived.map(|(uid, _)| quota(uid)).sum();
-            let free: u16 = drained.iter().map(|(_, count, _)| count).sum();
-            let mut left = lacking.saturating_sub(free + snapshot.ownerless().len());
-            others.sort_by(|a, b| b.1.cmp(&a.1).then(a.0.cmp(&b.0)));
-            for (_, count, _) in &mut others {
-                *count = left.min(*count);
-                left -= *count;
-            }
-            let all = drained.into_iter().chain(others);
-            all.map(|(uid, count, _)| (uid, count)).collect()
-        }
+        Reach::Everything | Reach::Idle => snapshot.owners.iter().map(surplus).collect(),
     }
 }
 

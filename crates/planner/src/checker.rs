@@ -3,13 +3,13 @@
 
 pub mod load;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::slot::SLOT_COUNT;
 use thiserror::Error;
 
-use slotmesh_mesh::plan::{Plan, Reach, Snapshot};
+use slotmesh_mesh::plan::{Plan, Reach, Reassignment, Snapshot};
 
 /// Why a plan is refused.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub fn check(snapshot: &Snapshot, reach: Reach, plan: &Plan) -> Result<(), PlanE
         });
     }
     let before = table(snapshot);
-    let after = carry_out(snapshot, plan, &before)?;
+    let after = carry_out(snapshot, &plan.moves, &before)?;
     let capacity: u64 = snapshot
         .owners
         .values()
@@ -103,10 +103,6 @@ pub fn check(snapshot: &Snapshot, reach: Reach, plan: &Plan) -> Result<(), PlanE
             no_receiver_exceeds_its_share(snapshot, &owned, &owned_before, capacity)?;
             idle_slots_even_out(snapshot, &owned, &owned_before, capacity)?
         }
-        Reach::Arrivals => {
-            no_receiver_exceeds_its_share(snapshot, &owned, &owned_before, capacity)?;
-            arrivals(snapshot, &owned, &owned_before, capacity)?
-        }
         Reach::Ownerless => {
             only_ownerless_slots_move(&before, &after)?;
             no_receiver_exceeds_its_share(snapshot, &owned, &owned_before, capacity)?;
@@ -123,6 +119,54 @@ pub fn check(snapshot: &Snapshot, reach: Reach, plan: &Plan) -> Result<(), PlanE
         || moved != u64::from(plan.moved_slots())
     {
         return Err(PlanError::Wasteful { moved, needed });
+    }
+    Ok(())
+}
+
+/// Checks moves by number that were made while load decides: no giver falls below its share, and
+/// only what `arrivals` do not lack goes to the other owners, by capacity.
+///
+/// # Errors
+/// Returns the first rule that the moves break.
+pub fn check_dealt(
+    snapshot: &Snapshot,
+    arrivals: &BTreeSet<Uid>,
+    moves: &[Reassignment],
+) -> Result<(), PlanError> {
+    let before = table(snapshot);
+    let after = carry_out(snapshot, moves, &before)?;
+    let counts = count(snapshot, &before)
+        .into_iter()
+        .zip(count(snapshot, &after));
+    let owners = snapshot.owners.iter().zip(counts);
+    let takers = Vec::from_iter(owners.filter(|((_, owner), _)| owner.capacity > 0));
+    if let Some(slot) = ownerless(snapshot, &after)
+        .next()
+        .filter(|_| !takers.is_empty())
+    {
+        return Err(PlanError::Ownerless(slot));
+    }
+    let slots = u64::from(snapshot.slots.len());
+    let (mut capacity, mut settled_capacity, mut dealt) = (0, 0, 0);
+    for ((uid, owner), (had, has)) in &takers {
+        capacity += u64::from(owner.capacity);
+        if !arrivals.contains(uid) {
+            settled_capacity += u64::from(owner.capacity);
+            dealt += has.saturating_sub(*had);
+        }
+    }
+    for ((uid, owner), (had, has)) in takers {
+        let own = u64::from(owner.capacity);
+        let is_arrival = arrivals.contains(uid);
+        let lacks = has * capacity + capacity <= slots * own;
+        let is_buried =
+            !is_arrival && has > had && (has - had - 1) * settled_capacity > dealt * own;
+        if is_buried || lacks && (has < had || is_arrival && dealt > 0) {
+            return Err(PlanError::Unfair {
+                owner: *uid,
+                owned: has,
+            });
+        }
     }
     Ok(())
 }
@@ -150,11 +194,15 @@ fn ownerless(snapshot: &Snapshot, table: &Table) -> impl Iterator<Item = u16> {
     slots.filter(|slot| table.get(usize::from(*slot)) == Some(&NOBODY))
 }
 
-fn carry_out(snapshot: &Snapshot, plan: &Plan, before: &Table) -> Result<Table, PlanError> {
+fn carry_out(
+    snapshot: &Snapshot,
+    moves: &[Reassignment],
+    before: &Table,
+) -> Result<Table, PlanError> {
     let owners: Vec<Uid> = snapshot.owners.keys().copied().collect();
     let place = |uid: Uid| owners.binary_search(&uid).ok();
     let mut after = before.clone();
-    for step in &plan.moves {
+    for step in moves {
         let receiver = snapshot
             .owners
             .get(&step.to)
@@ -204,35 +252,6 @@ fn fair(snapshot: &Snapshot, owned: &[u64], capacity: u64) -> Result<(), PlanErr
         }
     }
     Ok(())
-}
-
-/// Checks that owners without slots get their share, and that no giver falls below its share.
-/// Returns how many slots have to move.
-fn arrivals(
-    snapshot: &Snapshot,
-    owned: &[u64],
-    owned_before: &[u64],
-    capacity: u64,
-) -> Result<u64, PlanError> {
-    let slots = u64::from(snapshot.slots.len());
-    let (mut arrived, mut stay) = (0, 0);
-    for (((uid, owner), &before), &now) in snapshot.owners.iter().zip(owned_before).zip(owned) {
-        let exact = slots * u64::from(owner.capacity);
-        if before == 0 {
-            arrived += now;
-        }
-        if owner.capacity > 0 {
-            stay += before;
-        }
-        let lacks = now * capacity + capacity <= exact;
-        if lacks && (before == 0 || now < before) {
-            return Err(PlanError::Unfair {
-                owner: *uid,
-                owned: now,
-            });
-        }
-    }
-    Ok(arrived.max(slots - stay))
 }
 
 fn slots_in_use_stay(snapshot: &Snapshot, before: &Table, after: &Table) -> Result<(), PlanError> {

@@ -6,3 +6,5 @@ mod hosts;
 pub(crate) mod listing;
 pub(crate) mod quarantine;
 pub(crate) mod roles;
+mod unhealthy;
+pub(crate) mod warmup;

@@ -1,6 +1,7 @@
 //! Step "shares and placement": which owner gets which slots, over all cells at once. A move
 //! whose ends lie in two cells becomes a transfer ([`crate::cells::transfers`]).
 
+mod dealing;
 pub(crate) mod fragments;
 pub(crate) mod in_use;
 pub(crate) mod loads;
@@ -11,7 +12,7 @@ pub(crate) mod rollout;
 mod spread;
 mod trials;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use slotmesh_map::identity::Uid;
 use slotmesh_map::map::Transfer;
@@ -20,6 +21,7 @@ use slotmesh_map::slot::SlotSet;
 use crate::checker::check;
 use crate::draft::Draft;
 use crate::owners::roles::{Judged, JudgedCell, Role};
+use crate::owners::warmup;
 use crate::{LoadGain, PlanError};
 use slotmesh_mesh::plan::{Layout, OwnerSlots, Reach, Reassignment, Snapshot, excess, plan_across};
 
@@ -34,7 +36,18 @@ pub(crate) struct Pool {
     /// Slots that go to the owners that have them provisionally, before the plan.
     provisional: Vec<Reassignment>,
     defragments: bool,
+    /// The takers that have not had their share by number yet.
+    arrivals: BTreeSet<Uid>,
+    /// The step of each taker that is warming up.
+    warmup_steps: BTreeMap<Uid, u32>,
+    /// Takers that are unhealthy, so their load says nothing.
+    unhealthy: BTreeSet<Uid>,
+    /// Load decides where slots belong, so their numbers are not evened out.
+    is_by_load: bool,
 }
+
+/// An owner that takes part in a plan, and the place of its cell.
+type Taker = (Uid, usize, OwnerSlots);
 
 impl Pool {
     /// `quarantined` slots take no part. `pinned` ones stay with their owners, and count for their
@@ -50,12 +63,15 @@ impl Pool {
         let mut all = cells.iter().flat_map(|cell| &cell.owners);
         let anybody_takes = all.any(Judged::takes_slots);
         let (mut takers, mut slots, mut losers) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut to_relieve, mut arrivals) = (Vec::new(), BTreeSet::new());
+        let (mut warmup_steps, mut unhealthy) = (BTreeMap::new(), BTreeSet::new());
         for (place, cell) in cells.iter().enumerate() {
             let fixed = quarantined
                 .union(&cell.map.outgoing())
                 .union(&cell.map.held());
             let (mut kept, mut losing) = (vec![&fixed], BTreeMap::new());
-            for (owner, role) in cell.owners.iter().map(|pod| (pod.owner, pod.role())) {
+            for pod in &cell.owners {
+                let (owner, role) = (pod.owner, pod.role());
                 match role {
                     Role::Ends => {
                         losing.insert(owner.uid, role);
@@ -73,16 +89,27 @@ impl Pool {
                         let slots = owner.slots.difference(&fixed);
                         takers.push((owner.uid, place, OwnerSlots { capacity: 0, slots }));
                     }
-                    Role::Keeps => kept.push(&owner.slots),
+                    Role::KeepsShare if owner.capacity > 0 => {
+                        kept.push(&owner.slots);
+                        let (capacity, slots) = (owner.capacity, owner.slots.difference(&fixed));
+                        to_relieve.push((owner.uid, place, OwnerSlots { capacity, slots }));
+                    }
+                    Role::KeepsShare | Role::Keeps => kept.push(&owner.slots),
                     Role::StandsBy if anybody_takes => kept.push(&owner.slots),
                     Role::Takes | Role::StandsBy => {
                         let (capacity, slots) = (owner.capacity, owner.slots.difference(&fixed));
                         takers.push((owner.uid, place, OwnerSlots { capacity, slots }));
+                        arrivals.extend((pod.is_arrival && capacity > 0).then_some(owner.uid));
+                        warmup_steps.extend(pod.warmup_step.map(|step| (owner.uid, step)));
+                        unhealthy.extend(pod.is_unhealthy().then_some(owner.uid));
                     }
                 }
             }
             slots.push(cell.map.slots.difference(&kept.into_iter().collect()));
             losers.push(losing);
+        }
+        if !arrivals.is_empty() {
+            relieve(to_relieve, &in_use, &mut takers, &mut slots);
         }
         takers.sort_by_key(|(uid, ..)| *uid);
         let homes = takers
@@ -103,13 +130,66 @@ impl Pool {
             losers,
             provisional: Vec::new(),
             defragments: pinned.is_some_and(|pinned| pinned.defragments),
+            arrivals,
+            warmup_steps,
+            unhealthy,
+            is_by_load: false,
+        }
+    }
+
+    pub(crate) fn by_load(self, is_by_load: bool) -> Self {
+        Self { is_by_load, ..self }
+    }
+
+    /// The owners among which load is balanced.
+    pub(crate) fn load_owners(&self) -> BTreeMap<Uid, OwnerSlots> {
+        let lacks = self.lacks_of_arrivals(&self.snapshot);
+        let is_growing = |uid| self.warmup_steps.contains_key(uid) && lacks.contains_key(uid);
+        let owners = self.snapshot.owners.iter();
+        owners
+            .filter(|(uid, _)| !self.unhealthy.contains(uid) && !is_growing(uid))
+            .map(|(uid, owner)| (*uid, owner.clone()))
+            .collect()
+    }
+
+    /// The arrivals that are below their share, each with the number of slots by which it is.
+    fn lacks_of_arrivals(&self, snapshot: &Snapshot) -> BTreeMap<Uid, u16> {
+        let share = shares(snapshot);
+        let lack = |uid: &Uid| {
+            let owner = snapshot.owners.get(uid)?;
+            let lack = share(owner).saturating_sub(owner.slots.len());
+            (lack > 0).then_some((*uid, lack))
+        };
+        self.arrivals.iter().filter_map(lack).collect()
+    }
+
+    /// Adds the arrivals that `moves` fill to those of earlier rounds. Where the pool `balances`,
+    /// it removes those that have their share. Shares are too small during a rollout's surge.
+    pub(crate) fn update_arrivals(
+        &self,
+        known: &mut BTreeSet<Uid>,
+        moves: &[Reassignment],
+        balances: bool,
+    ) {
+        let receivers = self.provisional.iter().chain(moves).map(|step| step.to);
+        known.extend(receivers.filter(|uid| self.arrivals.contains(uid)));
+        if balances {
+            let lacks = self.lacks_of_arrivals(&self.snapshot);
+            known.retain(|uid| !self.arrivals.contains(uid) || lacks.contains_key(uid));
         }
     }
 
     /// Starts the plan from the provisional owners, so that their keys do not move twice.
-    pub(crate) fn assign_provisional(&mut self, provisional: BTreeMap<Uid, SlotSet>) {
+    pub(crate) fn assign_provisional(
+        &mut self,
+        cell: usize,
+        mut provisional: BTreeMap<Uid, SlotSet>,
+    ) {
         if provisional.is_empty() {
             return;
+        }
+        if self.is_by_load {
+            provisional = self.deal_provisional(cell, &provisional);
         }
         let ownerless = self.snapshot.ownerless();
         for (to, slots) in provisional {
@@ -126,24 +206,66 @@ impl Pool {
         }
     }
 
-    /// The moves by number of slots, checked.
-    pub(crate) fn by_count(&self, reach: Reach) -> Result<Vec<Reassignment>, PlanError> {
+    fn by_count(&self, reach: Reach) -> Result<Vec<Reassignment>, PlanError> {
         let plan = plan_across(&self.snapshot, reach, &self.layout);
         check(&self.snapshot, reach, &plan)?;
         Ok(plan.moves)
     }
 
-    /// The moves by number that leave slots in use alone. If there are none, those that join
-    /// ranges.
+    /// The moves of the slots that have no owner.
+    pub(crate) fn of_ownerless_slots(&self) -> Result<Vec<Reassignment>, PlanError> {
+        if self.is_by_load {
+            return self.deal(false);
+        }
+        self.by_count(Reach::Ownerless)
+    }
+
+    /// The moves that give each owner its share by number.
+    pub(crate) fn of_all_slots(&self) -> Result<Vec<Reassignment>, PlanError> {
+        let moves = if self.is_by_load {
+            self.deal(true)?
+        } else {
+            self.by_count(Reach::Everything)?
+        };
+        Ok(self.paced(moves))
+    }
+
+    /// The same without slots in use. If there are no such moves, those that join ranges.
     pub(crate) fn of_idle_slots(&self) -> Result<Vec<Reassignment>, PlanError> {
         let moves = self.by_count(Reach::Idle)?;
         if moves.is_empty() && self.defragments {
             return Ok(fragments::defragment(&self.snapshot, &self.layout)?);
         }
-        Ok(moves)
+        Ok(self.paced(moves))
     }
 
-    /// The same moves, but those of slots in use lead to the pods that have the fewest.
+    /// Leaves out what pods that are warming up may not have yet. Only slots of warmer owners that
+    /// stay can wait, so each slot moves once, and no failover is delayed.
+    fn paced(&self, moves: Vec<Reassignment>) -> Vec<Reassignment> {
+        let (share, mut gains) = (shares(&self.snapshot), BTreeMap::new());
+        let pace = |mut step: Reassignment| {
+            let gained: &mut u16 = gains.entry(step.to).or_default();
+            if let Some(own_step) = self.warmup_steps.get(&step.to)
+                && let Some(receiver) = self.snapshot.owners.get(&step.to)
+                && let Some((from, giver)) = step
+                    .from
+                    .and_then(|uid| self.snapshot.owners.get_key_value(&uid))
+                && let givers_step = self.warmup_steps.get(from).unwrap_or(&warmup::STEPS)
+                && giver.capacity > 0
+                && givers_step > own_step
+            {
+                let limit = (u32::from(share(receiver)) * own_step).div_ceil(*givers_step);
+                let room = limit.saturating_sub((receiver.slots.len() + *gained).into());
+                step.slots = step.slots.lowest(room.try_into().unwrap_or(u16::MAX));
+            }
+            *gained += step.slots.len();
+            (!step.slots.is_empty()).then_some(step)
+        };
+        moves.into_iter().filter_map(pace).collect()
+    }
+
+    /// The same moves, but those of slots in use lead to the pods that have the fewest. `set_aside`
+    /// are slots that owners have outside of the pool.
     pub(crate) fn spread(
         &self,
         moves: Vec<Reassignment>,
@@ -213,6 +335,58 @@ impl Pool {
                 };
                 giver.map.transfers.extend(gains.into_iter().map(transfer));
             }
+        }
+    }
+}
+
+/// The share of an owner by capacity, rounded down.
+fn shares(snapshot: &Snapshot) -> impl Fn(&OwnerSlots) -> u16 {
+    let slots = snapshot.slots.len();
+    let owners = snapshot.owners.values();
+    let capacity: u64 = owners.map(|owner| u64::from(owner.capacity)).sum();
+    move |owner| {
+        let share = u64::from(slots) * u64::from(owner.capacity) / capacity.max(1);
+        u16::try_from(share).unwrap_or(slots)
+    }
+}
+
+/// Adds to the pool what unhealthy owners have above their share. Each takes part with those slots
+/// like a drained owner.
+fn relieve(
+    unhealthy: Vec<Taker>,
+    in_use: &SlotSet,
+    takers: &mut Vec<Taker>,
+    cells: &mut [SlotSet],
+) {
+    let kept = unhealthy.iter().map(|(.., owner)| &owner.slots);
+    let slots: u64 = cells
+        .iter()
+        .chain(kept)
+        .map(|slots| u64::from(slots.len()))
+        .sum();
+    let owners = takers.iter().chain(&unhealthy);
+    let capacity: u64 = owners.map(|(.., owner)| u64::from(owner.capacity)).sum();
+    for (uid, place, owner) in unhealthy {
+        let share = (slots * u64::from(owner.capacity)).div_ceil(capacity.max(1));
+        let surplus = owner
+            .slots
+            .len()
+            .saturating_sub(share.try_into().unwrap_or(u16::MAX));
+        let slots = owner.slots.difference(in_use).lowest(surplus);
+        if let Some(cell) = cells.get_mut(place).filter(|_| !slots.is_empty()) {
+            *cell = cell.union(&slots);
+            takers.push((uid, place, OwnerSlots { capacity: 0, slots }));
+        }
+    }
+}
+
+fn apply(snapshot: &mut Snapshot, moves: &[Reassignment]) {
+    for step in moves {
+        if let Some(giver) = step.from.and_then(|uid| snapshot.owners.get_mut(&uid)) {
+            giver.slots.remove(&step.slots);
+        }
+        if let Some(taker) = snapshot.owners.get_mut(&step.to) {
+            taker.slots = taker.slots.union(&step.slots);
         }
     }
 }

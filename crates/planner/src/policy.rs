@@ -59,6 +59,8 @@ pub struct Balancing {
     pub load: Option<LoadPolicy>,
     /// How long slots in use stay with living pods; `None` where they move like all others.
     pub keep_slots_in_use: Option<UsePolicy>,
+    /// Time in which a new process gets its share; `None` where it gets it immediately.
+    pub warmup: Option<Duration>,
 }
 
 /// How long slots in use stay with living pods.
@@ -91,6 +93,7 @@ impl Default for Balancing {
             max_unhealthy_percent: u8::try_from(MAX_UNHEALTHY_PERCENT_DEFAULT).unwrap_or(100),
             load: None,
             keep_slots_in_use: None,
+            warmup: None,
         }
     }
 }

@@ -68,7 +68,7 @@ use crate::rotation::Rotation;
 use crate::sequence::DeathSequences;
 use crate::voters::Election;
 use crate::{Changes, Inheritance, Inventory, LoadGain, PlanError, Policy, Write};
-use slotmesh_mesh::plan::{Reach, Reassignment};
+use slotmesh_mesh::plan::Reassignment;
 
 /// Time after the first join for which the first map waits for agents that are still missing.
 const FIRST_MAP_WAIT: Duration = Duration::from_secs(10);
@@ -272,8 +272,10 @@ impl Stages {
         {
             return false;
         }
-        let pool = self.pools(&self.judge(facts), usize::MAX, None).next();
-        pool.is_some_and(|pool| self.load.assess(facts, &policy, &pool.snapshot.owners))
+        let pool = self
+            .pools(facts, &self.judge(facts), usize::MAX, None)
+            .next();
+        pool.is_some_and(|pool| self.load.assess(facts, &policy, &pool.load_owners()))
     }
 
     pub(crate) fn is_frozen(&self) -> bool {
@@ -398,7 +400,9 @@ impl Stages {
             self.reasons.push((judged.owner.uid, judged.reason()));
         }
         Ok(Placement {
-            pools: self.pools(&cells, pool_size, pinned.as_ref()).collect(),
+            pools: self
+                .pools(facts, &cells, pool_size, pinned.as_ref())
+                .collect(),
             pool_size,
             balances: is_free && !rolls,
             suspects,
@@ -409,7 +413,7 @@ impl Stages {
 
     /// Computes the shares in each pool, and moves slots accordingly.
     fn place_slots(
-        &self,
+        &mut self,
         facts: &Facts<'_>,
         placement: Placement,
         drafts: &mut [Draft],
@@ -417,7 +421,7 @@ impl Stages {
         let pools = placement.pools.into_iter();
         let mut local_deaths = placement.local_deaths.iter();
         for (mut pool, drafts) in pools.zip(drafts.chunks_mut(placement.pool_size)) {
-            for (draft, dead) in drafts.iter_mut().zip(&mut local_deaths) {
+            for (cell, (draft, dead)) in drafts.iter_mut().zip(&mut local_deaths).enumerate() {
                 let Replacements {
                     replaced,
                     successions,
@@ -437,7 +441,7 @@ impl Stages {
                 owners
                     .values_mut()
                     .for_each(|slots| slots.remove(&placement.suspects));
-                pool.assign_provisional(owners);
+                pool.assign_provisional(cell, owners);
                 draft.successions = successions;
             }
             // An agent that asks to join is known to work, also to a new leader.
@@ -447,9 +451,10 @@ impl Stages {
                 Some((moves, gain)) if agents::are_known(facts) || moves.iter().all(joins) => {
                     (moves, gain)
                 }
-                _ => (pool.by_count(Reach::Ownerless)?, None),
+                _ => (pool.of_ownerless_slots()?, None),
             };
             let moves = pool.spread(moves, facts.usage.reported(), &self.quarantine.tests());
+            pool.update_arrivals(&mut self.roles.arrivals, &moves, placement.balances);
             pool.carry_out(drafts, &moves, load_gain);
         }
         if let Some(pinned) = placement.pinned {
@@ -498,14 +503,16 @@ impl Stages {
 
     pub(crate) fn pools(
         &self,
+        facts: &Facts<'_>,
         cells: &[JudgedCell<'_>],
         pool_size: usize,
         pinned: Option<&PinnedSlots>,
     ) -> impl Iterator<Item = Pool> {
         let quarantined = self.quarantine.slots();
+        let is_by_load = facts.policy.balancing.load.is_some() && self.load.decides();
         cells
             .chunks(pool_size)
-            .map(move |cells| Pool::of(cells, &quarantined, pinned))
+            .map(move |cells| Pool::of(cells, &quarantined, pinned).by_load(is_by_load))
     }
 
     /// The moves that even out a pool.
@@ -517,16 +524,12 @@ impl Stages {
         if facts.use_policy().is_some() {
             return Ok((pool.of_idle_slots()?, None));
         }
-        let moves = if facts.policy.balancing.load.is_some() && self.load.decides() {
-            pool.by_count(Reach::Arrivals)?
-        } else {
-            pool.by_count(Reach::Everything)?
-        };
+        let moves = pool.of_all_slots()?;
         // Skip balancing by load in this round: these moves make the measured loads stale.
         if !moves.is_empty() {
             return Ok((moves, None));
         }
-        let plan = self.load.plan(facts, &pool.snapshot.owners)?;
+        let plan = self.load.plan(facts, &pool.load_owners())?;
         let (from_percent, to_percent) = plan.highest_percent;
         let gain = (!plan.moves.is_empty()).then_some(LoadGain {
             from_percent,

@@ -199,6 +199,7 @@ pub fn policy_of(cluster: &GossipCluster) -> Policy {
             keep_slots_in_use: cluster
                 .keep_slots_in_use()
                 .map(|in_use| use_policy(in_use, cluster.spec.router.as_ref())),
+            warmup: (balancing.warmup_seconds > 0).then(|| seconds(balancing.warmup_seconds)),
         },
         splitting: Splitting {
             // A split would replace all voters at once.

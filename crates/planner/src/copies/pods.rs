@@ -185,7 +185,9 @@ impl Pods {
             .is_none_or(|pod| match pod.role {
                 Role::Fails | Role::Unready => true,
                 Role::Ends => pod.state == CopyState::Failed,
-                Role::Takes | Role::StandsBy | Role::Keeps | Role::Retires => false,
+                Role::Takes | Role::StandsBy | Role::KeepsShare | Role::Keeps | Role::Retires => {
+                    false
+                }
             })
     }
 }

@@ -15,7 +15,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// The failures of a pod are forgotten when it has taken its share, or been a ready replica, for
 /// this time.
-const STABLE_AFTER: Duration = Duration::from_secs(30);
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Failures {

@@ -6,26 +6,38 @@
 //! | 2 | is being deleted, or is no longer selected | Terminating | Ends |
 //! | 3 | refuses connections | Refuses | Fails |
 //! | 4 | has a failed agent, in a freeze or under a new leader | MemberKept | Keeps |
-//! | 5 | is unhealthy, as are more than `maxUnhealthyPercent` | TooManyUnhealthy | Keeps |
-//! | 6 | has failed for any other [`Cause`] | Failed | Fails |
-//! | 7 | is behind a router, and not Ready | Withdrawn | Unready |
-//! | 8 | is neither known to work nor to have failed | Unknown | Keeps |
-//! | 9 | is to be a replica, or waits for its disk or for other servers † | Reserved | Keeps |
-//! | 10 | lacks a working agent, or is an agent beside its predecessor | AwaitsAgent | StandsBy |
-//! | 11 | has just restarted, or is in its [backoff](super::backoff) | Unstable | StandsBy |
-//! | 12 | is one of too many primaries † | Surplus | Retires |
-//! | 13 | is drained while a rollout delays balancing † | Drained | Ends |
-//! | 14 | any other | Healthy | Takes |
+//! | 5 | is unhealthy, as are all; it has loaded, and passes its agent's probe ‡ | NoneHealthy | StandsBy |
+//! | 6 | is unhealthy and owns slots, in an outage ‡ | AwaitsRelief | KeepsShare |
+//! | 7 | is unhealthy, and owns slots or is a replica, in an outage | TooManyUnhealthy | Keeps |
+//! | 8 | has failed for any other [`Cause`] | Failed | Fails |
+//! | 9 | is behind a router, and not Ready | Withdrawn | Unready |
+//! | 10 | is neither known to work nor to have failed | Unknown | Keeps |
+//! | 11 | is to be a replica, or waits for its disk or for other servers † | Reserved | Keeps |
+//! | 12 | lacks a working agent, or is an agent beside its predecessor | AwaitsAgent | StandsBy |
+//! | 13 | has just restarted, or is in its [backoff](super::backoff) outside an outage | Unstable | StandsBy |
+//! | 14 | is one of too many primaries † | Surplus | Retires |
+//! | 15 | is drained while a rollout delays balancing † | Drained | Ends |
+//! | 16 | is [warming up](super::warmup) outside an outage ‡ | WarmingUp | Takes |
+//! | 17 | any other | Healthy | Takes |
 //!
-//! Rows with † depend on the roles of other pods, so later steps [add](Judged::add) them. If nobody
-//! can take the slots of a pod, it keeps them.
+//! In an *outage*, more than `maxUnhealthyPercent` of the pods [count as
+//! unhealthy](super::unhealthy), or all are. The cause is then a shared dependency or overload, so
+//! a failover would not help, and every pod that works is needed.
+//!
+//! Rows with † depend on the roles of other pods, so later steps [add](Judged::add) them. Rows with
+//! ‡ do not apply with replicas or disks, and row 5 not in Exclusive mode. If nobody can take the
+//! slots of a pod, it keeps them.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
+use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Map, Member, Owner};
 
 use super::backoff::Backoffs;
+use super::unhealthy::{RecentlyUnhealthy, is_unhealthy_at_work};
+use super::warmup::Warmups;
+use crate::copies;
 use crate::facts::Facts;
 use crate::liveness::absences;
 use crate::liveness::agents::AgentState;
@@ -42,6 +54,8 @@ pub(crate) enum Role {
     Takes,
     /// It keeps what it owns, and gets more only if nobody else can.
     StandsBy,
+    /// It gets nothing more, and gives new pods what it owns above its share.
+    KeepsShare,
     /// It keeps what it owns, and gets nothing more.
     Keeps,
     /// Others get its slots because it terminates, or is no longer selected.
@@ -61,6 +75,8 @@ pub(crate) enum Reason {
     Terminating,
     Refuses,
     MemberKept,
+    NoneHealthy,
+    AwaitsRelief,
     TooManyUnhealthy,
     Failed,
     Withdrawn,
@@ -70,6 +86,7 @@ pub(crate) enum Reason {
     Unstable,
     Surplus,
     Drained,
+    WarmingUp,
     Healthy,
 }
 
@@ -84,9 +101,10 @@ impl Reason {
             Self::Terminating | Self::Drained => Role::Ends,
             Self::Refuses | Self::Failed => Role::Fails,
             Self::Withdrawn => Role::Unready,
-            Self::AwaitsAgent | Self::Unstable => Role::StandsBy,
+            Self::AwaitsRelief => Role::KeepsShare,
+            Self::NoneHealthy | Self::AwaitsAgent | Self::Unstable => Role::StandsBy,
             Self::Surplus => Role::Retires,
-            Self::Healthy => Role::Takes,
+            Self::WarmingUp | Self::Healthy => Role::Takes,
         }
     }
 }
@@ -98,6 +116,10 @@ pub(crate) struct Judged<'a> {
     pub(crate) owner: &'a Owner,
     pub(crate) evidence: Evidence<'a>,
     pub(crate) liveness: Liveness,
+    /// It owns nothing, or has not had its share by number since it last did.
+    pub(crate) is_arrival: bool,
+    /// Set with [`Reason::WarmingUp`].
+    pub(crate) warmup_step: Option<u32>,
     reason: Reason,
 }
 
@@ -146,6 +168,10 @@ pub(crate) struct JudgedCell<'a> {
 pub(crate) struct Roles {
     pub(crate) history: History,
     pub(crate) backoffs: Backoffs,
+    /// Pods that have got their first slots from placement, and not yet their whole share.
+    pub(crate) arrivals: BTreeSet<Uid>,
+    unhealthy: RecentlyUnhealthy,
+    warmups: Warmups,
 }
 
 impl Roles {
@@ -156,48 +182,55 @@ impl Roles {
         maps: impl Iterator<Item = &'a Map>,
     ) -> Vec<JudgedCell<'a>> {
         let mut cells = Vec::from_iter(maps.map(|map| self.judge_cell(facts, dispositions, map)));
-        let owners = cells.iter().flat_map(|cell| &cell.owners);
-        // New pods that answer 503 while they load are no sign of a common cause.
-        let is_new = |judged: &Judged<'_>| {
-            let readiness = judged.evidence.pod.map(|pod| pod.readiness);
-            judged.owner.slots.is_empty() && readiness == Some(Readiness::NotYet)
+        self.judge_together(facts, &mut cells);
+        await_agents(facts, &mut cells);
+        cells
+    }
+
+    /// Adds the rows that depend on whether there is an outage.
+    fn judge_together(&self, facts: &Facts<'_>, cells: &mut [JudgedCell<'_>]) {
+        let pods = cells.iter().flat_map(|cell| &cell.owners);
+        let can_serve = |judged: &Judged<'_>| {
+            let Judged { owner, .. } = judged;
+            judged.liveness == Liveness::Alive && (owner.capacity > 0 || !owner.slots.is_empty())
         };
-        let is_out = |judged: &Judged<'_>| {
-            let is_idle = judged.liveness == Liveness::Withdrawn && judged.owner.slots.is_empty();
-            judged.is_unhealthy() && !is_idle
-        };
-        let out = owners.clone().filter(|pod| is_out(pod) && !is_new(pod));
-        let are_too_many = facts.are_too_many(out.count(), owners.clone().count());
-        let mut with_agent = owners.filter(|judged| !judged.evidence.is_hosted());
-        let has_taker = with_agent.any(Judged::takes_slots);
-        let rollouts = LazyCell::new(|| facts.inventory.rollouts(|_| true));
-        let replaces_others = |pod: &SelectedPod| {
-            pod.readiness == Readiness::Ready && rollouts.contains(&pod.workload)
-        };
-        for JudgedCell { map, owners } in &mut cells {
+        let unhealthy = self.unhealthy.after(facts, cells).count();
+        let are_all_unhealthy = !pods.clone().any(can_serve)
+            && pods.clone().filter(|judged| judged.is_unhealthy()).count() > 1;
+        let is_outage = are_all_unhealthy || facts.are_too_many(unhealthy, pods.count());
+        let has_copies = copies::are_in_use(facts);
+        // In Exclusive mode, each move interrupts its keys until the receiver has a lease.
+        let shares_among_all =
+            are_all_unhealthy && !has_copies && facts.settings.lease_ms.is_none();
+        for JudgedCell { map, owners } in cells {
             for judged in owners {
-                if are_too_many && is_out(judged) {
-                    judged.add(Reason::TooManyUnhealthy);
-                }
-                // A pod on a host waits for its first slots while pods with an agent can take them,
-                // unless it is about to replace those. It also waits for its host's probe, as
-                // nothing else shows that its node lives.
                 let evidence = judged.evidence;
-                let is_needed = || {
-                    !has_taker
-                        || evidence.pod.is_some_and(replaces_others)
-                        || absences::is_overdue(facts, evidence.node)
-                };
-                if judged.role() == Role::Takes
-                    && evidence.is_hosted()
-                    && !map.is_in_service(judged.owner)
-                    && (!is_needed() || evidence.is_probed() && !evidence.has_answered())
+                if shares_among_all
+                    && judged.is_unhealthy()
+                    && judged.owner.capacity > 0
+                    && evidence.runs() == Some(true)
+                    && evidence.pod.is_some_and(|pod| pod.has_loaded)
                 {
-                    judged.add(Reason::AwaitsAgent);
+                    judged.add(Reason::NoneHealthy);
+                }
+                if is_outage && is_unhealthy_at_work(map, judged) {
+                    judged.add(if has_copies {
+                        Reason::TooManyUnhealthy
+                    } else {
+                        Reason::AwaitsRelief
+                    });
+                }
+                if judged.role() != Role::Takes || is_outage && !has_copies {
+                    continue;
+                }
+                if self.backoffs.waits(facts, judged.owner.uid) {
+                    judged.add(Reason::Unstable);
+                } else if !has_copies && let Some(step) = self.warmups.step(facts, judged) {
+                    judged.add(Reason::WarmingUp);
+                    judged.warmup_step = Some(step);
                 }
             }
         }
-        cells
     }
 
     fn judge_cell<'a>(
@@ -237,7 +270,6 @@ impl Roles {
                 Liveness::Unknown(..) => Reason::Unknown,
                 Liveness::Alive if !has_agent() => Reason::AwaitsAgent,
                 Liveness::Alive if self.history.may_be_restarting(facts, uid) => Reason::Unstable,
-                Liveness::Alive if self.backoffs.waits(facts, uid) => Reason::Unstable,
                 Liveness::Alive => Reason::Healthy,
             };
             Judged {
@@ -245,6 +277,8 @@ impl Roles {
                 owner,
                 evidence,
                 liveness,
+                is_arrival: owner.slots.is_empty() || self.arrivals.contains(&uid),
+                warmup_step: None,
                 reason,
             }
         });
@@ -265,5 +299,43 @@ impl Roles {
             })
         });
         self.backoffs.update(facts, pods);
+        self.unhealthy = self.unhealthy.after(facts, cells);
+        self.warmups.update(facts, cells);
+        self.arrivals = cells
+            .iter()
+            .flat_map(|cell| &cell.owners)
+            .map(|judged| judged.owner.uid)
+            .filter(|uid| self.arrivals.contains(uid))
+            .collect();
+    }
+}
+
+/// A pod on a host waits for its first slots while pods with an agent can take them, unless it is
+/// about to replace those. It also waits for its host's probe, as nothing else shows that its node
+/// lives.
+fn await_agents(facts: &Facts<'_>, cells: &mut [JudgedCell<'_>]) {
+    let has_taker = cells
+        .iter()
+        .flat_map(|cell| &cell.owners)
+        .any(|judged| !judged.evidence.is_hosted() && judged.takes_slots());
+    let rollouts = LazyCell::new(|| facts.inventory.rollouts(|_| true));
+    let replaces_others =
+        |pod: &SelectedPod| pod.readiness == Readiness::Ready && rollouts.contains(&pod.workload);
+    for JudgedCell { map, owners } in cells {
+        for judged in owners {
+            let evidence = judged.evidence;
+            let is_needed = || {
+                !has_taker
+                    || evidence.pod.is_some_and(replaces_others)
+                    || absences::is_overdue(facts, evidence.node)
+            };
+            if judged.role() == Role::Takes
+                && evidence.is_hosted()
+                && !map.is_in_service(judged.owner)
+                && (!is_needed() || evidence.is_probed() && !evidence.has_answered())
+            {
+                judged.add(Reason::AwaitsAgent);
+            }
+        }
     }
 }

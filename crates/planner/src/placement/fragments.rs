@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use slotmesh_map::identity::Uid;
 use slotmesh_map::slot::SlotSet;
 
+use super::apply;
 use crate::checker::{PlanError, check};
 use crate::draft::Draft;
 use slotmesh_mesh::plan::{Layout, Reach, Reassignment, Snapshot, plan_across};
@@ -136,17 +137,6 @@ fn give_short_runs_to_neighbours(snapshot: &Snapshot) -> Vec<Reassignment> {
         slots,
     };
     routes.into_iter().map(step).collect()
-}
-
-fn apply(snapshot: &mut Snapshot, moves: &[Reassignment]) {
-    for step in moves {
-        if let Some(giver) = step.from.and_then(|uid| snapshot.owners.get_mut(&uid)) {
-            giver.slots.remove(&step.slots);
-        }
-        if let Some(taker) = snapshot.owners.get_mut(&step.to) {
-            taker.slots = taker.slots.union(&step.slots);
-        }
-    }
 }
 
 /// Merges tokens in a map that is written anyway: their slots get the new map's token, and keep

@@ -32,7 +32,6 @@ use crate::draft::Draft;
 use crate::facts::Facts;
 use crate::owners::roles::{Judged, JudgedCell, Role};
 use crate::{PlanError, UsePolicy, WaitCause, WaitingSlots};
-use slotmesh_mesh::plan::Reach;
 
 use super::{Pool, fragments};
 use departures::{DepartingSlots, Departures};
@@ -420,7 +419,7 @@ fn trial_moves(pools: &[Pool], balances: bool) -> Result<SlotSet, PlanError> {
         moves.extend(if balances {
             pool.of_idle_slots()?
         } else {
-            pool.by_count(Reach::Ownerless)?
+            pool.of_ownerless_slots()?
         });
     }
     Ok(moves.iter().map(|step| &step.slots).collect())

@@ -137,7 +137,11 @@ impl PlannerReport {
         for judged in &cell.owners {
             let (uid, name) = (judged.owner.uid, &judged.owner.name);
             let (problems, roles) = (&mut self.owners, &stages.roles);
-            let is_kept = judged.is_unhealthy() && judged.role() == Role::Keeps;
+            let is_kept = judged.is_unhealthy()
+                && matches!(
+                    judged.role(),
+                    Role::StandsBy | Role::KeepsShare | Role::Keeps
+                );
             let names = match judged.evidence.problem(judged.liveness) {
                 _ if is_kept => Some(&mut problems.unhealthy),
                 _ if roles.backoffs.flaps(uid) => Some(&mut problems.flapping),
@@ -224,7 +228,7 @@ fn preview(facts: &Facts<'_>, stages: &Stages, cells: &[JudgedCell<'_>]) -> Opti
         return None;
     }
     stages
-        .pools(cells, pool_size(facts), None)
+        .pools(facts, cells, pool_size(facts), None)
         .find_map(|pool| {
             let (mut moves, load_gain) = stages.balance(facts, &pool).ok()?;
             // Slots without an owner get one in every mode.

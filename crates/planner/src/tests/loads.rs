@@ -335,6 +335,39 @@ fn an_owner_whose_hot_key_has_ended_gets_load_again() {
     assert!(load_of(&planner, &steady, 1) >= 8 * 400);
 }
 
+/// Six owners with even loads, of which the first has a single hot slot.
+fn with_hot_owner() -> (Harness, Loads) {
+    let mut planner = balanced(6);
+    let mut policy = policy(Automation::Automatic);
+    policy.balancing.load.as_mut().unwrap().moves_a_minute_max = SLOT_COUNT;
+    planner.set_policy(at(2000), policy);
+    let mut loads = Loads::default();
+    SlotSet::full().iter().for_each(|slot| loads.add(slot, 50));
+    loads.add(slots(&planner, 1).iter().next().unwrap(), 163_840);
+    for round in 1..=12 {
+        play_round(&mut planner, round, &loads);
+    }
+    assert!(slots(&planner, 1).len() < 400);
+    (planner, loads)
+}
+
+#[test]
+fn the_owner_of_a_hot_key_gets_only_its_part_of_freed_slots() {
+    for is_drained in [false, true] {
+        let (mut planner, _) = with_hot_owner();
+        let (before, freed) = (slots(&planner, 1).len(), slots(&planner, 4).len());
+        if is_drained {
+            let mut pods = inventory(6, &[1, 2, 3, 4, 5, 6].map(|n| (n, n, true)));
+            pods.pods.get_mut(&uid(4)).unwrap().capacity = 0;
+            planner.set_inventory(at(13 * ROUND), &pods);
+        } else {
+            die(&mut planner, 13 * ROUND, [4]);
+        }
+        assert_eq!(step(&mut planner, 13 * ROUND + 2000).moves, freed);
+        assert!((slots(&planner, 1).len() - before).abs_diff(freed / 5) <= 1);
+    }
+}
+
 #[test]
 fn a_failover_ends_the_cooldown_of_its_slots() {
     let mut planner = balanced(3);
@@ -374,4 +407,25 @@ fn a_failover_ends_the_cooldown_of_its_slots() {
         planner.map().unwrap().owner_of(received).unwrap().0.uid,
         owner
     );
+}
+
+#[test]
+fn many_small_owners_leave_a_large_one_only_its_part_of_freed_slots() {
+    let mut planner = balanced(100);
+    let agents = Vec::from_iter((1..=100).map(|n| (n, n, true)));
+    let mut pods = inventory(100, &agents);
+    pods.pods.get_mut(&uid(100)).unwrap().capacity = 10_000;
+    planner.set_inventory(at(2000), &pods);
+    for round in 1..=3 {
+        play_round(&mut planner, round, &Loads::default());
+    }
+    let mut loads = Loads::default();
+    SlotSet::full()
+        .iter()
+        .for_each(|slot| loads.add(slot, 1000));
+    play_round(&mut planner, 4, &loads);
+    let (before, freed) = (slots(&planner, 100).len(), slots(&planner, 1).len());
+    die(&mut planner, 5 * ROUND, [1]);
+    step(&mut planner, 5 * ROUND + 2000);
+    assert!((slots(&planner, 100).len() - before).abs_diff(freed / 2) <= 1);
 }

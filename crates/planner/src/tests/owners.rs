@@ -1,9 +1,11 @@
 mod first_successors;
 mod in_use;
 mod moves;
+mod outages;
 mod readiness;
 mod roles;
 mod store;
+mod warmup;
 
 use super::*;
 
@@ -92,6 +94,16 @@ impl Cell {
 
     fn pod(&mut self, n: u8) -> &mut SelectedPod {
         self.pods().get_mut(&uid(n)).unwrap()
+    }
+
+    /// A new pod has started, and is Ready.
+    fn start(&mut self, n: u8) {
+        let started = SelectedPod {
+            running_since: Some(Duration::from_millis(self.now)),
+            readiness_is_probed: true,
+            ..pod(n, n % 4 + 1)
+        };
+        self.pods().insert(uid(n), started);
     }
 
     fn set_policy(&mut self, policy: Policy) {
@@ -274,6 +286,7 @@ fn silent_pods_keep_their_slots_when_they_are_too_many() {
     assert_eq!(cell.planner.report(at(cell.now)).owners.unhealthy.len(), 5);
     cell.states.clear();
     cell.states.extend(silent(4));
+    assert_eq!(cell.run_for(29_000), [], "the fifth still counts");
     let maps = cell.run();
     assert_eq!(maps[0].owners_failed.len(), 4);
     assert_eq!(cell.slots()["rooms-101"].len(), 0);

@@ -145,6 +145,7 @@ impl Run {
         cluster.run_for(START_TIME)?;
         let mut policy = setup.policy();
         policy.balancing.load = setup.by_load.then_some(LOAD_POLICY);
+        policy.balancing.warmup = script.warmup;
         cluster.operators.set_policy(cluster.now, policy);
         let mut run = Self {
             cluster,

@@ -51,6 +51,7 @@
 - {field: balancing.mode, kind: Library, values: [Preview, Disabled, Automatic]}
 - {field: balancing.objective, kind: Router, values: [Count, Load], moves: true}
 - {field: balancing.tolerancePercent, kind: Routed, with: *load, values: [1, 50], moves: true}
+- {field: balancing.warmupSeconds, kind: Routed, values: [3600, 0]}
 
 - {field: cells.maxMembers, kind: Routed, values: [20, null]}
 - {field: cells.mode, kind: Routed, values: [Disabled, Preview]}

@@ -571,6 +571,7 @@ pub fn whole() -> Value {
         "balancing": {
             "mode": "Automatic", "maxUnhealthyPercent": 40, "objective": "Load",
             "tolerancePercent": 10, "maxMovesPerMinute": 512, "cooldownSeconds": 300,
+            "warmupSeconds": 60,
         },
         "cells": {"mode": "Automatic", "maxMembers": 250},
     })

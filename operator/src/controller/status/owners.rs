@@ -177,9 +177,9 @@ fn unhealthy(
         (
             &problems.unhealthy,
             reasons::OWNERS_UNHEALTHY,
-            "do not respond or are not Ready. They keep their slots, because more than \
-             balancing.maxUnhealthyPercent of the pods are affected. Check their shared \
-             dependencies, such as a database",
+            "do not respond or are not Ready. They keep their share of the slots, because more than \
+             balancing.maxUnhealthyPercent of the pods are affected. Add pods if they are \
+             overloaded, or check their shared dependencies, such as a database",
         ),
         (
             &problems.flapping,

@@ -130,7 +130,9 @@ impl Departures {
             Role::Ends if facts.deselected.is_running(uid) => WaitCause::Drained,
             Role::Ends => WaitCause::Terminating,
             Role::Takes | Role::StandsBy => WaitCause::Drained,
-            Role::Keeps | Role::Unready | Role::Fails | Role::Retires => return None,
+            Role::KeepsShare | Role::Keeps | Role::Unready | Role::Fails | Role::Retires => {
+                return None;
+            }
         };
         let departure = self.pods.get(&uid)?;
         let longest_wait = departure.ends + policy.max_wait - departure.max_wait;

@@ -6,13 +6,14 @@ fn probed(n: u8, node: u8, readiness: Readiness) -> SelectedPod {
     SelectedPod {
         readiness,
         readiness_is_probed: true,
+        has_loaded: readiness == Readiness::Ready,
         ..pod(n, node)
     }
 }
 
 impl Cell {
     /// A routed cluster at rest, whose pods have readiness probes.
-    fn routed(pods: u8, readiness: Readiness) -> Self {
+    pub(super) fn routed(pods: u8, readiness: Readiness) -> Self {
         let mut cell = Self::new(pods);
         cell.set_policy(Policy {
             routed: true,
@@ -20,6 +21,7 @@ impl Cell {
         });
         for pod in cell.pods().values_mut() {
             (pod.readiness, pod.readiness_is_probed) = (readiness, true);
+            pod.has_loaded = readiness == Readiness::Ready;
         }
         cell.run();
         cell
@@ -108,12 +110,15 @@ fn unready_pods_keep_their_slots_when_they_are_too_many() {
 #[test]
 fn pods_that_load_again_are_no_reason_for_an_unready_one_to_keep_its_slots() {
     let mut cell = Cell::routed(4, Readiness::Ready);
-    for n in 101..=103 {
+    for n in 101..=102 {
         cell.pod(n).readiness = Readiness::Lost;
-        cell.run();
+        cell.states.insert(uid(n), ProbeState::Refuses);
+        cell.run_for(2000);
+        cell.states.insert(uid(n), ProbeState::Answers);
     }
+    cell.pod(103).readiness = Readiness::Lost;
+    cell.run_for(1000);
     assert_eq!(cell.slot_counts(), [0, 0, 0, 16384]);
-    assert!(cell.report().frozen.is_empty(), "nobody has died");
 }
 
 #[test]

@@ -55,38 +55,49 @@ fn arrange(row: usize, cell: &mut Cell) {
             cell.states.clear();
             cell.take_over();
         }
-        5 => (102..=POD).for_each(|pod| probe(cell, pod, ProbeState::Silent)),
-        6 => probe(cell, POD, ProbeState::Silent),
+        5 => (101..=POD).for_each(|pod| cell.pod(pod).readiness = Readiness::Lost),
+        6 => (102..=POD).for_each(|pod| probe(cell, pod, ProbeState::Silent)),
         7 => {
+            set_primaries(cell, 2);
+            cell.run();
+            arrange(6, cell);
+        }
+        8 => probe(cell, POD, ProbeState::Silent),
+        9 => {
             route(cell);
             cell.pod(POD).readiness = Readiness::Lost;
         }
-        8 => {
+        10 => {
             probe(cell, POD, ProbeState::Refuses);
             cell.run();
             cell.states.clear();
         }
-        9 => {
+        11 => {
             set_primaries(cell, 3);
             cell.run();
             cell.pod(POD).capacity = 50;
         }
-        10 => {
+        12 => {
             let agent = agent(cell);
             cell.planner.silence(at(cell.now), agent);
         }
-        11 => {
+        13 => {
             route(cell);
             probe(cell, POD, ProbeState::Refuses);
             cell.run();
             probe(cell, POD, ProbeState::Answers);
         }
-        12 => set_primaries(cell, 3),
-        13 => {
+        14 => set_primaries(cell, 3),
+        15 => {
             cell.pod(101).revision = "b".into();
             cell.pod(POD).capacity = 0;
         }
-        14 => cell.pod(POD).capacity = 50,
+        16 => {
+            cell.policy.balancing.warmup = Some(Duration::from_secs(60));
+            cell.set_policy(cell.policy);
+            cell.pod(POD).running_since = Some(Duration::from_millis(cell.now));
+        }
+        17 => cell.pod(POD).capacity = 50,
         _ => panic!("row {row} has no test"),
     }
 }

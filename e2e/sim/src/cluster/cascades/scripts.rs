@@ -34,6 +34,7 @@ pub(super) struct Script {
     pub(super) pods: usize,
     pub(super) demand: Demand,
     pub(super) balances_by_load: bool,
+    pub(super) warmup: Option<Duration>,
     pub(super) measured_from: Duration,
     pub(super) duration: Duration,
     events: Agenda<Event>,
@@ -100,12 +101,19 @@ pub struct Scenario {
 }
 
 impl Scenario {
+    /// Whether `maxUnhealthyPercent` promises that its sick pods keep their slots.
+    #[must_use]
+    pub fn are_slots_kept(&self) -> bool {
+        self.name == SIMULTANEOUS_HANGS
+    }
+
     pub(super) fn script(&self, application: Application, rng: &mut Pcg64Mcg) -> Script {
         let mut script = Script {
             application,
             pods: 0,
             demand: Demand::default(),
             balances_by_load: false,
+            warmup: None,
             measured_from: Duration::from_secs(BEGIN),
             duration: Duration::from_secs(BEGIN + 300),
             events: Agenda::default(),
@@ -119,6 +127,7 @@ const fn scenario(name: &'static str, write: fn(&mut Script, &mut Pcg64Mcg)) -> 
     Scenario { name, write }
 }
 
+const SIMULTANEOUS_HANGS: &str = "3 of 5 pods hang simultaneously";
 const HANGS: Option<Sickness> = Some(Sickness::Hangs);
 
 pub const SCENARIOS: &[Scenario] = &[
@@ -134,7 +143,7 @@ pub const SCENARIOS: &[Scenario] = &[
         script.start(rng, 4, 0.15..0.45);
         script.in_turn(2, BEGIN, 60, HANGS);
     }),
-    scenario("3 of 5 pods hang simultaneously", |script, rng| {
+    scenario(SIMULTANEOUS_HANGS, |script, rng| {
         script.start(rng, 5, 0.1..0.35);
         script.in_turn(3, BEGIN, 0, HANGS);
     }),
@@ -252,8 +261,9 @@ pub const SCENARIOS: &[Scenario] = &[
         script.balances_by_load = true;
         (script.measured_from, script.duration) = [540, 840].map(Duration::from_secs).into();
     }),
-    scenario("cold caches are doubled", |script, rng| {
+    scenario("cold caches are doubled, with a warm-up", |script, rng| {
         script.scale_out(rng, 0.5..0.8);
+        script.warmup = Some(Duration::from_secs(60));
         script.application.miss_cost = 1.0;
         script.application.database_capacity = script.demand.even / 5.0;
     }),
