@@ -8,6 +8,8 @@ use slotmesh_sim::cluster::cascades::{Balancer, Outcome, SCENARIOS, Scenario, pl
 
 /// How many percentage points SlotMesh may serve less than a Service.
 const MARGIN: f64 = 5.0;
+/// A fifth of what the planner of 0.7.0 moves.
+const SURGE_MOVES_MAX: f64 = 35_000.0;
 
 /// Compares the planner with a Service and Envoy's ring hash, where pods get sick from load.
 #[derive(Debug, Parser)]
@@ -50,10 +52,9 @@ fn measure(scenario: &Scenario, seeds: u64) -> Result<Report> {
     let ours = Outcomes::of(scenario, Balancer::SlotMesh, seeds)?;
     let mut report = Report::default();
     let case = format!("{}: served", scenario.name);
-    let near_service = (service.served_percent() - MARGIN).max(0.0).ceil();
+    let near_service = (10.0 * (service.served_percent() - MARGIN).max(0.0)).round() / 10.0;
     match scenario.name {
-        // `maxUnhealthyPercent` promises that these pods keep their slots.
-        "3 of 5 pods hang simultaneously" => report.plain(case, ours.served_percent(), "%"),
+        _ if scenario.are_slots_kept() => report.plain(case, ours.served_percent(), "%"),
         "4 deadly keys, 12 pods" => report.at_least(case, ours.served_percent(), "%", 90.0),
         _ => report.at_least(case, ours.served_percent(), "%", near_service),
     }
@@ -65,6 +66,10 @@ fn measure(scenario: &Scenario, seeds: u64) -> Result<Report> {
         envoy.moved_slots(),
         ours.mean(|outcome| outcome.quarantine_time.as_secs_f64()),
     ));
+    if scenario.name == "a surge overloads all pods" {
+        let case = format!("{}: moved", scenario.name);
+        report.at_most(case, ours.moved_slots(), "slots", SURGE_MOVES_MAX);
+    }
     Ok(report)
 }
 

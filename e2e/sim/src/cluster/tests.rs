@@ -1,4 +1,5 @@
 mod beside_pods;
+mod cascades;
 mod copies;
 mod crash_loops;
 mod flaws;
