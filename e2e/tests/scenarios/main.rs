@@ -70,6 +70,7 @@ mod rollout;
 mod rooms;
 mod router;
 mod router_objects;
+mod router_overload;
 mod router_readiness;
 mod router_sessions;
 mod router_visitors;
@@ -248,6 +249,7 @@ const QUIET: &[Scenario] = &[
     ("applied_again", "a cluster is deleted with --cascade=orphan and applied again: its routers serve on", |s| Box::pin(applied_again::routers(s))),
     ("old_leases", "a cluster in Exclusive mode is applied again: no lease begins before the old ones end", |s| Box::pin(applied_again::leases(s))),
     ("router_visitors", "by default, a scale-out moves no browser off its pod, also with objective: Load", |s| Box::pin(router_visitors::run(s))),
+    ("router_overload", "overloaded pods serve as much behind the router as behind a Service, and new pods relieve them", |s| Box::pin(router_overload::run(s))),
     ("router_readiness", "behind a router, a pod whose port is open gets no requests before it is Ready", |s| Box::pin(router_readiness::run(s))),
     ("agents_pair", "one of two agents is killed: the operator is the second witness", |s| Box::pin(agents_fail::run(s, agents_fail::PAIR))),
     ("no_majority", "two of three agents are killed: no majority is left, the operator probes them itself", |s| Box::pin(agents_fail::too_many::no_majority(s))),
@@ -506,7 +508,7 @@ fn missing<'a>(name: &str, form: &'a Form) -> Option<&'a str> {
             | "router_objects" | "exclusive" | "slow_api" | "hung_webhook" | "router_readiness"
             | "router_sessions" | "sessions_cells" | "groups" | "key_rotation" | "from_routers"
             | "applied_again" | "old_leases" | "router_visitors" | "sessions_evicted"
-            | "unreadable",
+            | "unreadable" | "router_overload",
             _,
         ) if programs::python().is_none() => Some("its pods run Python, and python3 is missing"),
         (name, _) if FROM_NPM.contains(&name) && routed::images().len() < 2 => {
