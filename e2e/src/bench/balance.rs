@@ -1,6 +1,7 @@
 //! The table `balance`: how the planner divides slots and load.
 
 mod live;
+mod warmup;
 
 use super::fixture::Release;
 use super::router::proxies::PACKAGES;
@@ -40,6 +41,13 @@ pub(super) const TABLE: Table = Table {
             "the same skewed requests through the router and through nginx's hash",
             4,
             |report, _| Box::pin(live::measure(report)),
+        )
+        .prepare(|| Box::pin(PACKAGES.prepare())),
+        Part::new(
+            "warmup",
+            "the peak miss rate of a cache whose pods double, beside nginx's hash",
+            5,
+            |report, _| Box::pin(warmup::measure(report)),
         )
         .prepare(|| Box::pin(PACKAGES.prepare())),
     ],
