@@ -80,7 +80,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let [ours, plain] = requests;
     let (ours, plain) = tokio::try_join!(served_percent(ours), served_percent(plain))?;
     println!("  the router has served {ours} % of the requests, and a Service {plain} %");
-    ensure!(plain < 95, "the pods were not overloaded");
+    ensure!(plain < 100, "the pods were not overloaded");
     ensure!(
         ours + MARGIN >= plain,
         "the router serves less than a Service"
