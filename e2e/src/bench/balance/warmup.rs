@@ -23,6 +23,7 @@ use crate::cluster::test_cluster::{NAMESPACE, TestCluster};
 use crate::workloads::counters::{Counters, PODS};
 use crate::workloads::routed::{PORT, Workload, get_by};
 
+const IMAGE: &str = "nginx";
 const KEYS: u32 = 2000;
 const PER_SECOND: u32 = 200;
 const WARMUP_SECONDS: u32 = 60;
@@ -56,6 +57,7 @@ impl Origin {
 
 pub(super) async fn measure(report: &mut Report) -> Result<()> {
     with_test_cluster(Options::default(), async |test_cluster| {
+        test_cluster.add_images([(IMAGE.into(), launcher()?)].into());
         let nodes = test_cluster.add_nodes("worker", 3).await?;
         let origin = Origin {
             listener: TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
@@ -150,7 +152,7 @@ fn caches(
         workload,
         spec: json!({"balancing": {"warmupSeconds": warmup_seconds}}),
         container: json!({
-            "image": "nginx",
+            "image": IMAGE,
             "command": ["sh", "-c", start, launcher()?, test_cluster.run().path(), configuration],
         }),
         grace_seconds: 5,
