@@ -51,17 +51,16 @@ impl Connection {
             return Ok(None);
         };
         let info = self.info().await?;
-        // A replica syncs from whichever server has got the address of a primary that is away.
-        let is_linked = info.link == Link::Up && topology.primary().is_some_and(|node| node.is_up);
-        let has_keys_of_primary = !topology.me.is_primary
-            && !info.is_empty()
-            // The user may lack the permission to count keys by slot.
-            && (is_linked || self.has_keys_of_shard().await.unwrap_or(true));
+        // The user may lack the permission to count keys by slot.
+        let keys_of_primary = self
+            .keys_of_primary(&topology, &info)
+            .await
+            .unwrap_or(info.keys);
         Ok(Some(ServerAnswer {
             address,
             topology,
             info,
-            has_keys_of_primary,
+            keys_of_primary,
         }))
     }
 
@@ -120,6 +119,21 @@ impl Connection {
         Ok(())
     }
 
+    /// See [`ServerAnswer::keys_of_primary`]. Counting by slot takes a large response, so it is
+    /// done only for a replica that may have keys of two shards.
+    async fn keys_of_primary(&mut self, topology: &Topology, info: &Info) -> RedisResult<u64> {
+        // A replica syncs from whichever server has got the address of a primary that is away.
+        let is_linked = info.link == Link::Up && topology.primary().is_some_and(|node| node.is_up);
+        let has_any = !topology.me.is_primary
+            && !info.is_empty()
+            && (is_linked || self.has_keys_of_shard().await?);
+        Ok(match info.link {
+            _ if !has_any => 0,
+            Link::None => self.key_counts().await?.values().sum(),
+            Link::Up | Link::Lost(_) => info.keys,
+        })
+    }
+
     /// Whether any key is in a slot of the server or, if it is a replica, of its primary.
     async fn has_keys_of_shard(&mut self) -> RedisResult<bool> {
         let mut stats = cluster("SLOT-STATS");
@@ -157,7 +171,7 @@ impl Connection {
         Ok(all.into_iter().filter_map(read).collect())
     }
 
-    /// The number of keys in each slot of the server.
+    /// The number of keys in each slot of the server or, if it is a replica, of its primary.
     pub(super) async fn key_counts(&mut self) -> RedisResult<BTreeMap<u16, u64>> {
         let mut stats = cluster("SLOT-STATS");
         stats.arg("SLOTSRANGE").arg(0).arg(SLOT_COUNT - 1);

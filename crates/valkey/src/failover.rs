@@ -12,9 +12,9 @@
 //! | 4 | does not answer otherwise | nobody: the operator waits for a disk, or too many have failed |
 //!
 //! The best replica has the highest offset. If none is in sync and their offsets cannot be
-//! compared, it has the most keys. Among equals the map's choice wins, which saves a switchover.
-//! One that has just come from another shard is the last choice: it has only the keys that have
-//! migrated from there.
+//! compared, it has the most keys in the primary's slots. Among equals the map's choice wins, which
+//! saves a switchover. One that has just come from another shard is the last choice: it has only
+//! the keys that have migrated from there.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ pub(crate) fn propose(
         let progress = if has_offset {
             replica.info.offset
         } else {
-            replica.info.keys
+            replica.keys_of_primary
         };
         (
             !replica.info.is_reattached,
@@ -118,7 +118,7 @@ pub(crate) fn has_restarted_behind(primary: &ServerAnswer, replica: &ServerAnswe
         Link::Up => return false, // Row 1.
         Link::Lost(down_for) => down_for,
         // A restart ends the replica's history, so only the keys can show which of them has more.
-        Link::None if is_blank && replica.has_keys_of_primary => replica.info.uptime,
+        Link::None if is_blank && replica.has_keys_of_primary() => replica.info.uptime,
         Link::None => return false, // Row 2.
     };
     let may_have_started_since = primary.info.uptime <= down_for + REPL_TIMEOUT;

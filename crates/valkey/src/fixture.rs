@@ -69,6 +69,8 @@ pub(crate) fn node(number: u8, slots: &str) -> Node {
 pub(crate) struct Server {
     pub(crate) node: Node,
     pub(crate) info: Info,
+    /// How many of its keys are in the slots of another shard.
+    pub(crate) stray_keys: u64,
     pub(crate) answers: bool,
     /// None if the map does not list it.
     pub(crate) listed: Option<Listed>,
@@ -104,6 +106,7 @@ impl Servers {
     pub(crate) fn new() -> Self {
         let server = |(number, slots, primary): (u8, &str, Option<u8>)| {
             let server = Server {
+                stray_keys: 0,
                 node: Node {
                     is_primary: primary.is_none(),
                     replica_of: primary.map(id),
@@ -242,6 +245,7 @@ impl Servers {
     pub(crate) fn copy_to(&mut self, original: u8, number: u8) -> &mut Server {
         let original = self.at(original);
         let copy = Server {
+            stray_keys: 0,
             node: original.node.clone(),
             info: original.info,
             answers: true,
@@ -304,12 +308,17 @@ impl Servers {
     }
 
     fn report(&self, number: u8) -> ServerAnswer {
-        let Server { node, info, .. } = &self.all[&number];
+        let server = &self.all[&number];
+        let keys_of_shard = server.info.keys.saturating_sub(server.stray_keys);
         ServerAnswer {
             address: address(number),
             topology: self.observed(number),
-            info: *info,
-            has_keys_of_primary: !node.is_primary && !info.is_empty(),
+            info: server.info,
+            keys_of_primary: if server.node.is_primary {
+                0
+            } else {
+                keys_of_shard
+            },
         }
     }
 

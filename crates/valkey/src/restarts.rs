@@ -55,8 +55,9 @@ impl Restarts {
             return None;
         }
         let is_emptied = info.is_empty() || has_restarted_empty;
-        let may_take_over =
-            |replica: &ServerAnswer| replica.has_keys_of_primary && !info.continues(&replica.info);
+        let may_take_over = |replica: &ServerAnswer| {
+            replica.has_keys_of_primary() && !info.continues(&replica.info)
+        };
         if is_emptied && survey.replicas_of(me).any(may_take_over) {
             return None;
         }

@@ -20,8 +20,8 @@ pub struct ServerAnswer {
     pub address: SocketAddr,
     pub topology: Topology,
     pub info: Info,
-    /// It is a replica, and has keys in the slots of its primary.
-    pub has_keys_of_primary: bool,
+    /// How many of its keys are in the slots of its primary. A primary has 0.
+    pub keys_of_primary: u64,
 }
 
 impl ServerAnswer {
@@ -37,11 +37,15 @@ impl ServerAnswer {
         Some(SocketAddr::new(ip, self.address.port()))
     }
 
+    pub(crate) fn has_keys_of_primary(&self) -> bool {
+        self.keys_of_primary > 0
+    }
+
     /// Whether it is a replica with a complete, though perhaps old, copy of its primary. A replica
     /// in its first sync has no keys, or those of its former primary.
     pub(crate) fn has_copy(&self) -> bool {
         let copies_nothing = self.info.is_empty() && self.info.link != Link::None;
-        !self.info.is_loading && (self.has_keys_of_primary || copies_nothing)
+        !self.info.is_loading && (self.has_keys_of_primary() || copies_nothing)
     }
 
     /// While a server loads, nobody knows what it will have.

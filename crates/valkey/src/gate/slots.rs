@@ -247,7 +247,7 @@ impl Gate<'_> {
         let own = &self.survey.own;
         for replica in own.topology.replicas_of(own.me()) {
             match self.survey.of(&replica.id) {
-                Some(its) => require(!its.has_keys_of_primary || own.info.continues(&its.info))?,
+                Some(its) => require(!its.has_keys_of_primary() || own.info.continues(&its.info))?,
                 None if self.desired.expects(&replica.id) == Some(true) => {
                     self.give_up(replica)?;
                 }

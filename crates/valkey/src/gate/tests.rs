@@ -839,6 +839,19 @@ fn a_replica_that_has_just_changed_its_shard_is_the_last_to_take_over() {
 }
 
 #[test]
+fn keys_of_another_shard_do_not_make_a_restarted_replica_the_best() {
+    for (stray_keys, best) in [(0, 2), (20, 3)] {
+        let mut servers = failed_over(Servers::new());
+        for (number, keys) in [(2, 50), (3, 42)] {
+            let info = &mut servers.at(number).info;
+            (info.link, info.keys) = (Link::None, keys);
+        }
+        servers.at(2).stray_keys = stray_keys;
+        assert_eq!(takeover(&mut servers, 2, 2).unwrap().0, address(best));
+    }
+}
+
+#[test]
 fn a_lost_folder_waits_for_a_silent_replica_only_while_the_map_expects_that() {
     for is_of_replica in [true, false] {
         let mut servers = Servers::new().with_disks().watched();

@@ -46,7 +46,7 @@ fn report(topology: &Topology, number: u8, migrates_keys: bool) -> ServerAnswer 
             migrates_keys,
             ..Info::default()
         },
-        has_keys_of_primary: false,
+        keys_of_primary: 0,
     }
 }
 

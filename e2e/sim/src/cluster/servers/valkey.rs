@@ -212,17 +212,18 @@ impl Server {
     }
 
     pub(super) fn report(&self, now: Instant, has_disk: bool) -> Option<ServerAnswer> {
-        let has_keys_in = |primary: &Node| {
+        let keys_in = |primary: &Node| {
             self.keys
                 .iter()
-                .any(|(slot, _)| primary.slots.contains(*slot))
+                .filter(|(slot, _)| primary.slots.contains(*slot))
+                .count() as u64
         };
         let process = self.process.as_ref();
         Some(ServerAnswer {
             address: process.filter(|process| !process.is_busy(now))?.address,
             topology: self.topology.clone(),
             info: self.info(now, has_disk)?,
-            has_keys_of_primary: self.topology.primary().is_some_and(has_keys_in),
+            keys_of_primary: self.topology.primary().map_or(0, keys_in),
         })
     }
 
