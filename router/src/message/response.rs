@@ -22,7 +22,7 @@ pub fn pass_back(response: &mut Parts, kind: Kind) -> Result<(), &'static str> {
         return Err("answered the handshake of a WebSocket like an ordinary request");
     }
     let has_coding = headers.contains_key(TRANSFER_ENCODING);
-    if has_coding && headers::has_unknown_coding(headers) {
+    if has_coding && !headers::items(headers, TRANSFER_ENCODING).all(is_chunked) {
         return Err("used a Transfer-Encoding other than chunked");
     }
     let has_no_length = switches || response.status == StatusCode::NO_CONTENT;
@@ -39,6 +39,15 @@ pub fn pass_back(response: &mut Parts, kind: Kind) -> Result<(), &'static str> {
     }
     response.version = Version::HTTP_11;
     Ok(())
+}
+
+/// Tomcat names `chunked` again if the servlet has named it, and the body has one layer of chunks.
+pub fn repeats_coding(response: &HeaderMap) -> bool {
+    headers::items(response, TRANSFER_ENCODING).nth(1).is_some()
+}
+
+fn is_chunked(coding: &[u8]) -> bool {
+    coding.eq_ignore_ascii_case(b"chunked")
 }
 
 /// Whether the response may go on for as long as the client likes. Of a body without a length,

@@ -30,6 +30,7 @@ pub fn respond(
     admission: Admission,
 ) -> Result<Response<ResponseBody>, Refusal> {
     let (mut head, body) = answer.response.into_parts();
+    let has_length = body.size_hint().exact().is_some();
     let login = Step::of(head.status, &head.headers);
     // After a mere offer, nobody is logged in yet.
     if prepared.logs_in || login.is_some_and(|step| step != Step::Offer) {
@@ -47,9 +48,11 @@ pub fn respond(
     // Behind an Ingress, that request is another user's.
     let may_leak_body =
         had_body && answer.exchange.router().config.connection_reuse == ConnectionReuse::PerClient;
+    // Nobody can be sure where such a response ends.
+    let is_ambiguous = !has_length && response::repeats_coding(&head.headers);
     let afterwards = if ends_login || (is_spoiled && !continues_login) {
         Afterwards::Close
-    } else if (is_spoiled || may_leak_body) && !answer.connection.is_private() {
+    } else if is_ambiguous || ((is_spoiled || may_leak_body) && !answer.connection.is_private()) {
         Afterwards::CloseWhenSent
     } else {
         Afterwards::Reuse
@@ -58,7 +61,6 @@ pub fn respond(
         let pod = &answer.exchange.route.upstream.name;
         Reason::OwnerFailed.because(format!("the owner {pod} {what}"))
     })?;
-    let has_length = body.size_hint().exact().is_some();
     add_key(&mut head, has_length, &answer.exchange, &prepared);
     let running = Running {
         body,

@@ -141,6 +141,22 @@ async fn nobody_follows_an_unread_body_or_a_refused_websocket() {
 }
 
 #[tokio::test]
+async fn a_response_that_names_chunked_twice_is_the_last_on_its_connection() {
+    let (pod, address) = pod().await;
+    let rig = Rig::start(map(1, address), "").await;
+    let mut client = Wire::to(rig.address, GET).await;
+    let (mut owner, _) = Wire::at(&pod).await;
+    let coding = "transfer-encoding: chunked\n";
+    owner
+        .send(&format!("HTTP/1.1 200 OK\n{coding}{coding}\n2\nab\n0\n\n"))
+        .await;
+    assert_eq!(client.head().await.matches("chunked").count(), 1);
+    assert_eq!(client.head().await, "2\nab\n0\n\n");
+    client.send(GET).await;
+    assert_eq!(owner.rest().await, "");
+}
+
+#[tokio::test]
 async fn a_get_is_repeated_after_late_bytes_of_an_earlier_exchange() {
     let (pod, address) = pod().await;
     let rig = Rig::start(map(1, address), "").await;

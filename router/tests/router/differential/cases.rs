@@ -181,6 +181,8 @@ pub fn all() -> Vec<Case> {
             .only(FROM_ONE).differs("no length: 3", "chunks win (RFC 9112 section 6.3)"),
         post("compressed chunks", "Transfer-Encoding: gzip, chunked\n\n0\n\n").only(FROM_ONE)
             .differs("client: 501", AMBIGUOUS),
+        post("chunked twice", &format!("{chunked}{chunked}\n0\n\n")).only(FROM_ONE)
+            .differs("client: 501", AMBIGUOUS),
         case("100-continue", "PUT /k HTTP/1.1\nHost: h\nExpect: 100-continue\nContent-Length: 1\n\na",
             "HTTP/1.1 100 Continue\n\nHTTP/1.1 204 No Content\n\n").only(TO_ONE)
             .differs_on(FROM_TWO, "no interim", NO_INTERIM),
@@ -218,6 +220,8 @@ pub fn all() -> Vec<Case> {
         answer("204 with a length", "HTTP/1.1 204 No Content\nContent-Length: 7\n\n").only(TO_ONE)
             .differs("no length", "clients of HTTP/2 refuse it (RFC 9110 section 8.6)"),
         answer("chunks back", &format!("HTTP/1.1 200 OK\n{chunked}\n1;x\na\n0\n\n")),
+        answer("chunked twice back", &format!("HTTP/1.1 200 OK\n{chunked}{chunked}\n1\na\n0\n\n"))
+            .only(TO_ONE),
         answer("until the end", "HTTP/1.0 200 OK\n\nab").only(TO_ONE),
         case("chunks to HTTP/1.0", "GET /k HTTP/1.0\nHost: h\n\n",
             &format!("HTTP/1.1 200 OK\n{chunked}\n1\na\n0\n\n")).only(FROM_ONE),
