@@ -175,7 +175,7 @@ pub enum MissingKey {
 pub enum OwnerProtocol {
     /// h2c for gRPC, HTTP/1.1 for all else.
     Auto,
-    /// h2c for all but WebSockets.
+    /// h2c for all but WebSockets and other upgrades.
     #[value(name = "HTTP2")]
     Http2,
 }

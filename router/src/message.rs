@@ -12,3 +12,4 @@ pub mod request;
 pub mod response;
 pub mod tag;
 pub mod target;
+pub mod upgrade;

@@ -12,7 +12,7 @@ mod park;
 mod prepare;
 mod respond;
 pub mod socket;
-mod websocket;
+mod tunnel;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -82,7 +82,7 @@ async fn serve_connection(http: Arc<Http>, stream: TcpStream, client: Arc<Client
         }
     });
     let socket = TokioIo::new(ClientSocket::new(stream, client.clone()));
-    // Boxed, so that a WebSocket, whose socket keeps this task's waker, does not keep the
+    // Boxed, so that a tunnel, whose socket keeps this task's waker, does not keep the
     // connection's memory.
     let mut connection = Box::pin(http.serve_connection_with_upgrades(socket, service));
     let mut is_closing = false;

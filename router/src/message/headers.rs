@@ -1,7 +1,7 @@
 //! Reading and editing headers, in requests and responses alike.
 
 use hyper::HeaderMap;
-use hyper::header::{CONNECTION, Entry, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE};
+use hyper::header::{CONNECTION, Entry, HeaderName, HeaderValue, TRANSFER_ENCODING};
 
 /// The media type with which the header begins, without its suffix and parameters.
 pub fn media_type(headers: &HeaderMap, name: HeaderName) -> Option<&[u8]> {
@@ -59,11 +59,6 @@ pub fn is_hop_by_hop(name: &HeaderName) -> bool {
 pub fn number(number: u64) -> HeaderValue {
     let mut digits = itoa::Buffer::new();
     HeaderValue::from_str(digits.format(number)).unwrap_or_else(|_| number.into())
-}
-
-pub fn add_upgrade(headers: &mut HeaderMap) {
-    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
 }
 
 pub fn has_unknown_coding(headers: &HeaderMap) -> bool {

@@ -5,10 +5,9 @@ use std::net::SocketAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hyper::ext::Protocol;
 use hyper::header::{
     ACCEPT, CONNECTION, CONTENT_LENGTH, COOKIE, Entry, HOST, HeaderName, HeaderValue, MAX_FORWARDS,
-    ORIGIN, SEC_WEBSOCKET_KEY, TE, TRANSFER_ENCODING, UPGRADE, USER_AGENT, VIA,
+    ORIGIN, SEC_WEBSOCKET_KEY, TE, TRANSFER_ENCODING, USER_AGENT, VIA,
 };
 use hyper::http::request::Parts;
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};
@@ -18,6 +17,7 @@ use slotmesh_map::slot::Slot;
 use super::error::{ErrorForm, Reason, Refusal};
 use super::grpc;
 use super::headers::{self, lists};
+use super::upgrade::{self, Tunnel};
 use crate::limits;
 
 const SLOT: HeaderName = HeaderName::from_static("slotmesh-slot");
@@ -34,10 +34,10 @@ pub enum Kind {
     Grpc,
     /// A streaming call of the Connect protocol.
     ConnectStream,
-    /// By `Upgrade` in HTTP/1.1.
-    WebSocket,
-    /// By `CONNECT` on a stream of HTTP/2.
-    WebSocketStream,
+    /// A tunnel by `Upgrade` in HTTP/1.1.
+    Upgrade(Tunnel),
+    /// A tunnel by `CONNECT` with a protocol, on a stream of HTTP/2.
+    ExtendedConnect(Tunnel),
 }
 
 impl Kind {
@@ -45,26 +45,11 @@ impl Kind {
         let headers = &request.headers;
         let is_get = request.method == Method::GET;
         let is_call_of = |protocol| grpc::Protocol::of(headers) == Some(protocol);
-        match request.version {
-            Version::HTTP_2 if request.method == Method::CONNECT => {
-                match request.extensions.get::<Protocol>() {
-                    Some(protocol) if protocol.as_str().eq_ignore_ascii_case("websocket") => {
-                        Self::WebSocketStream
-                    }
-                    _ => Self::Plain,
-                }
-            }
-            Version::HTTP_2 if is_call_of(grpc::Protocol::Grpc) => Self::Grpc,
+        match (request.version, Tunnel::of(request)) {
+            (Version::HTTP_2, Some(tunnel)) => Self::ExtendedConnect(tunnel),
+            (_, Some(tunnel)) => Self::Upgrade(tunnel),
+            (Version::HTTP_2, None) if is_call_of(grpc::Protocol::Grpc) => Self::Grpc,
             _ if !is_get && is_call_of(grpc::Protocol::Connect) => Self::ConnectStream,
-            // No other upgrade is passed on: through one to h2c, requests for any key would reach
-            // one pod unchecked.
-            Version::HTTP_11
-                if is_get
-                    && lists(headers, UPGRADE, "websocket")
-                    && lists(headers, CONNECTION, "upgrade") =>
-            {
-                Self::WebSocket
-            }
             _ if is_get
                 && headers::has_media_type(headers, ACCEPT, "text/event-stream")
                 && headers::items(headers, ACCEPT).count() == 1 =>
@@ -75,8 +60,15 @@ impl Kind {
         }
     }
 
-    pub fn is_websocket(self) -> bool {
-        matches!(self, Self::WebSocket | Self::WebSocketStream)
+    pub fn tunnel(self) -> Option<Tunnel> {
+        match self {
+            Self::Upgrade(tunnel) | Self::ExtendedConnect(tunnel) => Some(tunnel),
+            Self::Plain | Self::EventSource | Self::Grpc | Self::ConnectStream => None,
+        }
+    }
+
+    pub fn is_extended_connect(self) -> bool {
+        matches!(self, Self::ExtendedConnect(_))
     }
 
     pub fn error_form(self, request: &Parts) -> ErrorForm {
@@ -85,7 +77,7 @@ impl Kind {
             Self::EventSource => ErrorForm::EventSource {
                 origin: request.headers.get(ORIGIN).cloned(),
             },
-            Self::Plain | Self::ConnectStream | Self::WebSocket | Self::WebSocketStream => {
+            Self::Plain | Self::ConnectStream | Self::Upgrade(_) | Self::ExtendedConnect(_) => {
                 ErrorForm::Json
             }
         }
@@ -120,22 +112,26 @@ pub fn is_health_check(request: &Parts) -> bool {
     }) || request.uri.path().starts_with("/grpc.health.v1.Health/")
 }
 
-/// Checks a client's request, and removes what was meant for this hop only. Afterwards it has
-/// exactly one `Host`, which may be empty.
+/// Checks a client's request, and removes what was meant for this hop only, except the offer of a
+/// tunnel. Afterwards it has exactly one `Host`, which may be empty.
 pub fn accept(request: &mut Parts, kind: Kind) -> Result<(), Refusal> {
-    if request.method == Method::CONNECT && kind != Kind::WebSocketStream {
+    if request.method == Method::CONNECT && !kind.is_extended_connect() {
         return Err(Refusal::not_implemented(
-            "the router opens no tunnels by CONNECT",
+            "the router opens no tunnel to a host that the client names, nor for HTTP or TLS",
         ));
     }
     if request.version == Version::HTTP_2 {
         check_size(request)?;
     }
+    let offer = kind.tunnel().and_then(|_| upgrade::offer(request));
     // Behind an Ingress most requests have none of these, and one look at the names is cheaper than
     // a search for each.
     let is_for_router = |name| headers::is_hop_by_hop(name) || headers::is_reserved(name);
     if request.headers.keys().any(is_for_router) {
         end_hop(&mut request.headers)?;
+    }
+    if let Some(protocols) = offer {
+        upgrade::announce(&mut request.headers, protocols);
     }
     settle_host(request)
 }
@@ -233,9 +229,11 @@ pub fn fill_in_host(request: &mut Parts) {
 }
 
 /// Makes the handshake of HTTP/1.1 from one of HTTP/2, which has no `Sec-WebSocket-Key`.
-pub fn connect_to_upgrade(request: &mut Parts, nonce: [u8; 16]) {
+pub fn connect_to_upgrade(request: &mut Parts, tunnel: Tunnel, nonce: [u8; 16]) {
     request.method = Method::GET;
-    if let Ok(key) = STANDARD.encode(nonce).try_into() {
+    if tunnel == Tunnel::WebSocket
+        && let Ok(key) = STANDARD.encode(nonce).try_into()
+    {
         request.headers.insert(SEC_WEBSOCKET_KEY, key);
     }
 }
@@ -270,9 +268,8 @@ pub fn to_http1(request: &mut Parts, kind: Kind, length: Option<u64>) -> Result<
         // Left to itself, hyper would drop the body of a GET.
         headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
-    if kind.is_websocket() {
+    if kind.tunnel().is_some() {
         headers.remove(TE);
-        headers::add_upgrade(headers);
     } else if headers.contains_key(TE) {
         headers.insert(CONNECTION, HeaderValue::from_static("te"));
     }

@@ -6,20 +6,24 @@ use hyper::header::{
 use hyper::http::response::Parts;
 use hyper::{HeaderMap, StatusCode, Version};
 
-use super::headers;
 use super::request::Kind;
+use super::{headers, upgrade};
 
 /// Checks an owner's response, and removes its hop-by-hop headers. The error says what the owner
 /// has done.
 pub fn pass_back(response: &mut Parts, kind: Kind) -> Result<(), &'static str> {
     let headers = &mut response.headers;
     let switches = response.status == StatusCode::SWITCHING_PROTOCOLS;
-    if switches && !(kind.is_websocket() && headers::lists(headers, UPGRADE, "websocket")) {
+    if switches
+        && !kind
+            .tunnel()
+            .is_some_and(|tunnel| tunnel.is_accepted_by(headers))
+    {
         return Err("switched to a protocol that nobody asked for");
     }
-    // In HTTP/2, any 2xx tells the client that the WebSocket is open.
-    if kind == Kind::WebSocketStream && response.status.is_success() {
-        return Err("answered the handshake of a WebSocket like an ordinary request");
+    // In HTTP/2, any 2xx tells the client that the tunnel is open.
+    if kind.is_extended_connect() && response.status.is_success() {
+        return Err("treated the handshake of a tunnel like an ordinary request");
     }
     let has_coding = headers.contains_key(TRANSFER_ENCODING);
     if has_coding && !headers::items(headers, TRANSFER_ENCODING).all(is_chunked) {
@@ -30,12 +34,13 @@ pub fn pass_back(response: &mut Parts, kind: Kind) -> Result<(), &'static str> {
         headers.remove(CONTENT_LENGTH);
     }
     keep_one_length(headers);
+    let protocols = switches.then(|| headers.get(UPGRADE).cloned()).flatten();
     headers::remove_hop_by_hop(headers, |_| false);
-    if switches && kind == Kind::WebSocketStream {
+    if switches && kind.is_extended_connect() {
         response.status = StatusCode::OK;
         headers.remove(SEC_WEBSOCKET_ACCEPT);
-    } else if switches {
-        headers::add_upgrade(headers);
+    } else if let Some(protocols) = protocols {
+        upgrade::announce(headers, protocols);
     }
     response.version = Version::HTTP_11;
     Ok(())
@@ -72,7 +77,7 @@ pub fn may_be_stream(response: &Parts, kind: Kind, has_length: bool) -> bool {
             || (finite.ends_with('/') && media_type.starts_with(finite.as_bytes()))
     });
     let is_finite = is_finite || media_type.ends_with(b"+json") || media_type.ends_with(b"+xml");
-    kind.is_websocket() || (response.status.is_success() && !has_length && !is_finite)
+    kind.tunnel().is_some() || (response.status.is_success() && !has_length && !is_finite)
 }
 
 /// Some servers repeat the length, which clients of HTTP/2 refuse. The parser has already refused

@@ -19,6 +19,7 @@ use super::prepare::{Prepared, broken_body};
 use crate::message::error::{Interruption, Reason, Refusal};
 use crate::message::grpc;
 use crate::message::request::{self, Kind};
+use crate::message::upgrade::Tunnel;
 use crate::telemetry::access_log::Entry;
 use crate::upstream::RECONNECT_PAUSE;
 use crate::upstream::connection::{self, Connection, SendError};
@@ -162,8 +163,9 @@ async fn give_up(
     }
     exchange.route.moved(&exchange.router().routes).await;
     exchange.moved_at = Some(Instant::now());
-    // A stream would be closed as soon as it began, so it does not wait for the former owner.
-    if kind == Kind::Plain {
+    // A stream would be closed as soon as it began, so it does not wait for the former owner. But
+    // a pod may ignore the offer of another protocol, and then it has an ordinary request.
+    if matches!(kind, Kind::Plain | Kind::Upgrade(Tunnel::Opaque)) {
         let time = Duration::from_secs(exchange.router().config.drain_seconds);
         Box::pin(sleep(time)).await;
         // An upload with a length ends by itself, and its client misses nothing meanwhile.

@@ -20,8 +20,8 @@ use crate::router::Router;
 use crate::upstream::upload::Upload;
 use crate::visitor::{TaggedKey, Visit};
 
-/// How long a request of HTTP/2 without a length waits for the end of its body.
-const LENGTH_WAIT: Duration = Duration::from_millis(100);
+/// How long a request waits for the end of its body, where that helps.
+const BODY_WAIT: Duration = Duration::from_millis(100);
 
 /// Where a request is to go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub struct Prepared {
     /// See [`login::has_credentials`].
     pub logs_in: bool,
     is_health_check: bool,
-    /// The client's end of a WebSocket.
+    /// The client's end of a tunnel.
     pub upgrade: Option<OnUpgrade>,
 }
 
@@ -105,11 +105,7 @@ pub async fn prepare(
         takes_trailers: head.headers.contains_key(hyper::header::TE),
         logs_in: login::has_credentials(&head.headers),
         is_health_check: request::is_health_check(head),
-        upgrade: if kind.is_websocket() {
-            head.extensions.remove()
-        } else {
-            None
-        },
+        upgrade: kind.tunnel().and_then(|_| head.extensions.remove()),
     })
 }
 
@@ -163,17 +159,23 @@ async fn translate(
     protocol: OwnerProtocol,
     upload: &Upload,
 ) -> Result<(), Refusal> {
-    if kind == Kind::Grpc || (protocol == OwnerProtocol::Http2 && !kind.is_websocket()) {
+    if kind == Kind::Grpc || (protocol == OwnerProtocol::Http2 && kind.tunnel().is_none()) {
         return request::to_http2(head);
     }
-    if kind == Kind::WebSocketStream {
-        request::connect_to_upgrade(head, std::array::from_fn(|_| random::number() as u8));
+    if let Kind::ExtendedConnect(tunnel) = kind {
+        request::connect_to_upgrade(
+            head,
+            tunnel,
+            std::array::from_fn(|_| random::number() as u8),
+        );
     }
     // Clients of HTTP/2 often name no length, and many servers of HTTP/1.1 (WSGI, CGI) read a body
     // in chunks as an empty one. A body that comes at once can be measured.
-    if head.version == Version::HTTP_2
-        && upload.length().is_none()
-        && let Ok(Err(_)) = Box::pin(timeout(LENGTH_WAIT, upload.read_ahead())).await
+    let lacks_length = head.version == Version::HTTP_2 && upload.length().is_none();
+    // hyper stops sending a body when the pod switches protocols, so it must leave with the head.
+    let may_be_cut = kind.tunnel().is_some() && upload.length() != Some(0);
+    if (lacks_length || may_be_cut)
+        && let Ok(Err(_)) = Box::pin(timeout(BODY_WAIT, upload.read_ahead())).await
     {
         return Err(broken_body());
     }

@@ -13,7 +13,7 @@ use super::deliver::Answer;
 use super::exchange::{Afterwards, Exchange, Running};
 use super::grpc::{Cutoff, Messages};
 use super::prepare::{Destination, Prepared};
-use super::websocket;
+use super::tunnel;
 use crate::config::{ConnectionReuse, MissingKey};
 use crate::message::error::{Reason, Refusal};
 use crate::message::grpc::Protocol;
@@ -70,9 +70,10 @@ pub fn respond(
         _admission: admission,
     };
     let body = if let Some(client_end) = prepared.upgrade
+        && let Some(content) = prepared.kind.tunnel()
         && let Some(owner_end) = head.extensions.remove::<OnUpgrade>()
     {
-        tokio::spawn(websocket::relay((client_end, owner_end), running));
+        tokio::spawn(tunnel::relay((client_end, owner_end), content, running));
         ResponseBody::default()
     } else if let Some(protocol) = call_protocol(&head, prepared.kind, has_length) {
         let cutoff = match answer.cutoff {
@@ -122,10 +123,10 @@ fn needs_http1() -> Refusal {
 
 /// Whether the connection is of no further use, even to the same client. After an exception,
 /// uvicorn responds with 500 and closes it without having said so. A simple server that refuses a
-/// request leaves its body unread. Node.js stops parsing HTTP after a WebSocket handshake, even one
-/// that it refuses.
+/// request leaves its body unread. Node.js stops parsing HTTP after a request for an upgrade, even
+/// one that it refuses.
 fn spoils_connection(status: StatusCode, had_body: bool, kind: Kind) -> bool {
-    status.is_server_error() || (status.is_client_error() && had_body) || kind.is_websocket()
+    status.is_server_error() || (status.is_client_error() && had_body) || kind.tunnel().is_some()
 }
 
 /// Gives the client what leads it back to the route that the request has taken.

@@ -135,7 +135,7 @@ impl Metrics {
             )?,
             streams_by_owner: by_owner(
                 "owner_streams",
-                "Open WebSockets, event streams and gRPC responses of a pod.",
+                "Open WebSockets, other tunnels, event streams and gRPC responses of a pod.",
             )?,
             connections: gauge("connections", "Open connections of clients.")?,
             running: gauge(
@@ -145,7 +145,7 @@ impl Metrics {
             waiting: gauge("waiting_requests", "Requests that wait for an owner.")?,
             streams: gauge(
                 "streams",
-                "Open WebSockets, event streams and gRPC responses.",
+                "Open WebSockets, other tunnels, event streams and gRPC responses.",
             )?,
             registry,
         })

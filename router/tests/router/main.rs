@@ -23,5 +23,6 @@ mod ports;
 mod reuse;
 mod rig;
 mod streams;
+mod tunnels;
 mod visitors;
 mod wire;

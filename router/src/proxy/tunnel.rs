@@ -1,4 +1,5 @@
-//! Relays the bytes of a WebSocket, and closes it when its key moves. An idle one has no buffer.
+//! Relays the bytes of a WebSocket or another upgraded connection, and closes it when its key
+//! moves. An idle one has no buffer.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -22,6 +23,7 @@ use super::exchange::{Exchange, Running};
 use super::socket::ClientSocket;
 use crate::message::error::Interruption;
 use crate::message::framing::Framing;
+use crate::message::upgrade::Tunnel;
 use crate::random;
 use crate::upstream::socket::PodSocket;
 
@@ -36,7 +38,7 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; 32 << 10]);
 }
 
-pub async fn relay(ends: (OnUpgrade, OnUpgrade), mut running: Running) {
+pub async fn relay(ends: (OnUpgrade, OnUpgrade), tunnel: Tunnel, mut running: Running) {
     running.connection = None;
     let exchange = &running.exchange;
     let Some([(client, from_client), (owner, from_owner)]) = Box::pin(sockets(ends)).await else {
@@ -44,18 +46,18 @@ pub async fn relay(ends: (OnUpgrade, OnUpgrade), mut running: Running) {
     };
     let _counted = exchange.count_stream();
     let ((client_in, client_out), (owner_in, owner_out)) = (split(client), split(owner));
-    let mut up = Direction::new(client_in, owner_out, from_client);
-    let mut down = Direction::new(owner_in, client_out, from_owner);
+    let mut up = Direction::new(client_in, owner_out, tunnel, from_client);
+    let mut down = Direction::new(owner_in, client_out, tunnel, from_owner);
     let why = tokio::select! {
         biased;
         why = exchange.interrupted() => why,
-        _ = copy(&mut up, &mut down, exchange) => return,
+        _ = copy(&mut up, &mut down, tunnel, exchange) => return,
     };
     exchange.count_closed(why);
     let _ = Box::pin(timeout(CLOSE_WAIT, close(up, down, why))).await;
 }
 
-/// One end of a WebSocket: a bare socket, or a stream of HTTP/2.
+/// One end of a tunnel: a bare socket, or a stream of HTTP/2.
 type End = Either<TcpStream, TokioIo<Upgraded>>;
 
 /// The client's end and the owner's, each with what was read beyond the handshake. That is copied,
@@ -76,16 +78,18 @@ async fn sockets((client, owner): (OnUpgrade, OnUpgrade)) -> Option<[(End, Bytes
     ])
 }
 
-async fn copy(up: &mut Direction, down: &mut Direction, exchange: &Exchange) {
+async fn copy(up: &mut Direction, down: &mut Direction, tunnel: Tunnel, exchange: &Exchange) {
     // After an error in one direction, a close frame may still be on its way in the other.
-    let (ended, other) = tokio::select! {
-        _ = poll_fn(|context| up.poll_copy(context, exchange)) => (up, down),
-        _ = poll_fn(|context| down.poll_copy(context, exchange)) => (down, up),
+    let (outcome, ended, other) = tokio::select! {
+        outcome = poll_fn(|context| up.poll_copy(context, exchange)) => (outcome, up, down),
+        outcome = poll_fn(|context| down.poll_copy(context, exchange)) => (outcome, down, up),
     };
+    // Unlike WebSocket, other protocols may continue in one direction, as after the end of stdin.
+    let is_half_closed = tunnel == Tunnel::Opaque && outcome.is_ok();
     let _ = Box::pin(timeout(CLOSE_WAIT, ended.to.shutdown())).await;
     tokio::select! {
         _ = poll_fn(|context| other.poll_copy(context, exchange)) => {}
-        () = Box::pin(sleep(CLOSE_WAIT)) => {}
+        () = Box::pin(sleep(CLOSE_WAIT)), if !is_half_closed => {}
     }
 }
 
@@ -107,16 +111,18 @@ fn close_frame(code: u16, why: Interruption, mask: Option<[u8; 4]>) -> Vec<u8> {
 struct Direction {
     from: ReadHalf<End>,
     to: WriteHalf<End>,
-    /// Of all that was read.
-    framing: Framing,
+    /// Of all that was read, if the router knows the protocol.
+    framing: Option<Framing>,
     /// Read, and not taken yet by the other end.
     unsent: Bytes,
 }
 
 impl Direction {
-    fn new(from: ReadHalf<End>, to: WriteHalf<End>, unsent: Bytes) -> Self {
-        let mut framing = Framing::websocket();
-        framing.pass(&unsent);
+    fn new(from: ReadHalf<End>, to: WriteHalf<End>, tunnel: Tunnel, unsent: Bytes) -> Self {
+        let mut framing = (tunnel == Tunnel::WebSocket).then(Framing::websocket);
+        if let Some(framing) = &mut framing {
+            framing.pass(&unsent);
+        }
         Self {
             from,
             to,
@@ -143,7 +149,8 @@ impl Direction {
                 if read.is_empty() {
                     return Poll::Ready(Ok(()));
                 }
-                exchange.add_cost(self.framing.pass(read));
+                let frames = self.framing.as_mut().map(|framing| framing.pass(read));
+                exchange.add_cost(frames.unwrap_or(1));
                 if let Poll::Ready(sent) = Pin::new(&mut self.to).poll_write(context, read)? {
                     read.advance(sent);
                 }
@@ -153,10 +160,10 @@ impl Direction {
     }
 
     /// In the middle of a frame there is no place for a close frame. The other end then sees the
-    /// code 1006, after which clients reconnect too.
+    /// code 1006, after which clients reconnect too. An opaque tunnel just ends.
     async fn close(mut self, frame: &[u8]) -> io::Result<()> {
         let mut last_bytes = self.unsent.chain(frame);
-        if self.framing.is_at_boundary() {
+        if self.framing.is_some_and(|framing| framing.is_at_boundary()) {
             let _ = self.to.write_all_buf(&mut last_bytes).await;
         }
         let _ = self.to.shutdown().await;

@@ -1,0 +1,115 @@
+//! Which protocols a client may switch to (RFC 9110 section 7.8, RFC 8441).
+
+use hyper::ext::Protocol;
+use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Version};
+
+use super::headers;
+
+/// What passes through a connection after the switch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tunnel {
+    /// The router can end it with a close frame.
+    WebSocket,
+    Opaque,
+}
+
+impl Tunnel {
+    /// The tunnel that the request asks for, if it may have one.
+    pub fn of(request: &Parts) -> Option<Self> {
+        let mut protocols = offered(request);
+        let is_websocket = protocols.next()?.eq_ignore_ascii_case(b"websocket")
+            && protocols.next().is_none()
+            && matches!(request.method, Method::GET | Method::CONNECT);
+        Some(if is_websocket {
+            Self::WebSocket
+        } else {
+            Self::Opaque
+        })
+    }
+
+    /// Whether the pod's 101 may open this tunnel.
+    pub fn is_accepted_by(self, response: &HeaderMap) -> bool {
+        match self {
+            Self::WebSocket => headers::lists(response, UPGRADE, "websocket"),
+            Self::Opaque => !headers::items(response, UPGRADE).any(bypasses_routing),
+        }
+    }
+}
+
+/// The `Upgrade` header for the pod.
+pub fn offer(request: &Parts) -> Option<HeaderValue> {
+    let protocols: Vec<&[u8]> = offered(request).collect();
+    protocols.join(b", ".as_slice()).try_into().ok()
+}
+
+/// Adds the headers with which both a request and its response name the switch.
+pub fn announce(headers: &mut HeaderMap, protocols: HeaderValue) {
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, protocols);
+}
+
+/// The protocols of the request that may be passed on.
+fn offered(request: &Parts) -> impl Iterator<Item = &[u8]> {
+    let is_upgrade = request.version == Version::HTTP_11
+        && request.headers.contains_key(UPGRADE)
+        && headers::lists(&request.headers, CONNECTION, "upgrade");
+    let by_upgrade = is_upgrade.then(|| headers::items(&request.headers, UPGRADE));
+    let by_connect = (request.method == Method::CONNECT)
+        .then(|| request.extensions.get::<Protocol>())
+        .flatten()
+        .map(Protocol::as_ref);
+    by_upgrade
+        .into_iter()
+        .flatten()
+        .chain(by_connect)
+        .filter(|protocol| !bypasses_routing(protocol))
+}
+
+/// Through these, requests for any key would reach one pod unchecked.
+fn bypasses_routing(protocol: &[u8]) -> bool {
+    let name = protocol.split(|byte| matches!(byte, b'/' | b'-')).next();
+    ["h2c", "h2", "http", "tls"]
+        .iter()
+        .any(|refused| name.is_some_and(|name| name.eq_ignore_ascii_case(refused.as_bytes())))
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::Request;
+
+    use super::*;
+
+    #[test]
+    fn every_protocol_is_offered_that_does_not_carry_further_requests() {
+        for (method, protocols, expected) in [
+            ("GET", "WebSocket", Some((Tunnel::WebSocket, "WebSocket"))),
+            (
+                "GET",
+                "h2c, websocket",
+                Some((Tunnel::WebSocket, "websocket")),
+            ),
+            (
+                "GET",
+                "websocket,a/2",
+                Some((Tunnel::Opaque, "websocket, a/2")),
+            ),
+            ("POST", "websocket", Some((Tunnel::Opaque, "websocket"))),
+            ("POST", "SPDY/3.1", Some((Tunnel::Opaque, "SPDY/3.1"))),
+            ("GET", "H2C, h2c-14, HTTP/2.0, TLS/1.2", None),
+            ("GET", "", None),
+        ] {
+            let (mut request, ()) = Request::builder()
+                .method(method)
+                .body(())
+                .unwrap()
+                .into_parts();
+            request.headers =
+                headers::text::parse(&format!("connection: Upgrade\nupgrade: {protocols}"));
+            let found = Tunnel::of(&request).map(|tunnel| (tunnel, offer(&request).unwrap()));
+            let expected = expected.map(|(tunnel, offer)| (tunnel, offer.parse().unwrap()));
+            assert_eq!(found, expected, "{method} {protocols}");
+        }
+    }
+}
