@@ -88,6 +88,11 @@ pub struct Config {
     #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
     pub drain_seconds: u64,
 
+    /// How long an owner may take to begin its response. Unlimited by default.
+    #[arg(long, env = "SLOTMESH_ROUTER_RESPONSE_TIMEOUT_SECONDS")]
+    #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
+    pub response_timeout_seconds: Option<u64>,
+
     /// How long the router keeps its streams open after SIGTERM. It exits 30 s later at the latest.
     #[arg(
         long,

@@ -31,6 +31,7 @@ const KEEP_STREAMS_SECONDS_WITH_SESSIONS: i64 = 300;
 const EXIT_SECONDS: i64 = 35;
 
 const CONNECTION_REUSE: &str = "SLOTMESH_ROUTER_CONNECTION_REUSE";
+const RESPONSE_TIMEOUT: &str = "SLOTMESH_ROUTER_RESPONSE_TIMEOUT_SECONDS";
 
 /// The fields that this spec sets and that routers of 0.7.0 ignore, each with its environment
 /// variable.
@@ -41,6 +42,9 @@ pub fn newer_settings(router: &RouterSpec) -> impl Iterator<Item = (&'static str
             .connection_reuse
             .map(|_| ("router.connectionReuse", CONNECTION_REUSE)),
         set_key.map(|_| ("router.cookie.setKey", "SLOTMESH_ROUTER_COOKIE_SET_KEY")),
+        router
+            .response_timeout_seconds
+            .map(|_| ("router.responseTimeoutSeconds", RESPONSE_TIMEOUT)),
     ]
     .into_iter()
     .flatten()
@@ -271,6 +275,7 @@ fn environment(
     }
     for (name, seconds) in [
         ("SLOTMESH_ROUTER_DRAIN_SECONDS", router.drain_seconds),
+        (RESPONSE_TIMEOUT, router.response_timeout_seconds),
         (
             "SLOTMESH_ROUTER_IDLE_SECONDS",
             in_use.map(|in_use| in_use.idle_seconds),

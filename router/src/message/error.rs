@@ -20,19 +20,22 @@ pub enum Reason {
     OwnerUnreachable,
     /// The owner may have acted on the request.
     OwnerFailed,
+    /// The owner has not responded in time, and may have acted on the request.
+    OwnerTimeout,
     /// The former owner has not answered in time, and may have acted on the request.
     KeyMoved,
     Overloaded,
 }
 
 impl Reason {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::MissingKey,
         Self::BadRequest,
         Self::Malformed,
         Self::NoOwner,
         Self::OwnerUnreachable,
         Self::OwnerFailed,
+        Self::OwnerTimeout,
         Self::KeyMoved,
         Self::Overloaded,
     ];
@@ -45,6 +48,7 @@ impl Reason {
             Self::NoOwner => "NoOwner",
             Self::OwnerUnreachable => "OwnerUnreachable",
             Self::OwnerFailed => "OwnerFailed",
+            Self::OwnerTimeout => "OwnerTimeout",
             Self::KeyMoved => "KeyMoved",
             Self::Overloaded => "Overloaded",
         }
@@ -54,7 +58,7 @@ impl Reason {
         let status = match self {
             Self::MissingKey | Self::BadRequest | Self::Malformed => StatusCode::BAD_REQUEST,
             Self::OwnerFailed => StatusCode::BAD_GATEWAY,
-            Self::KeyMoved => StatusCode::GATEWAY_TIMEOUT,
+            Self::OwnerTimeout | Self::KeyMoved => StatusCode::GATEWAY_TIMEOUT,
             Self::NoOwner | Self::OwnerUnreachable | Self::Overloaded => {
                 StatusCode::SERVICE_UNAVAILABLE
             }

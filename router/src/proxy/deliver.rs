@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode, Version};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::client::Client;
 use super::connect::connect;
@@ -48,6 +48,8 @@ enum Failure {
     Error(SendError),
     /// The key has moved, and the former owner has had its time.
     Overdue,
+    /// The owner has been silent for so many seconds, which is the response timeout.
+    Timeout(u64),
     Interrupted(Interruption),
 }
 
@@ -101,10 +103,17 @@ pub async fn deliver(
         let mut cutoff = matches!(prepared.kind, Kind::Grpc | Kind::ConnectStream)
             .then(|| Box::new(Cutoff::new(&exchange, &head, upload.progress())));
         let request = Request::from_parts(*head, upload.begin_attempt(version == Version::HTTP_2));
+        // Calls have deadlines of their own, and a stream may begin with a long silence.
+        let response_timeout = client
+            .router
+            .config
+            .response_timeout_seconds
+            .filter(|_| cutoff.is_none());
         let outcome = tokio::select! {
             biased;
             sent = connection.send(request) => sent.map_err(Failure::Error),
             why = give_up(&mut exchange, cutoff.as_deref_mut(), prepared.kind, upload) => Err(why),
+            why = time_out(response_timeout, upload) => Err(why),
         };
         head = match outcome {
             // Some servers send it when they close an idle connection (RFC 9110 section 15.5.9).
@@ -135,6 +144,10 @@ pub async fn deliver(
             Err(Failure::Overdue) => retries
                 .after_move(&exchange)
                 .ok_or_else(|| overdue(&exchange, arrived_at))?,
+            Err(Failure::Timeout(seconds)) => {
+                exchange.route.upstream.note_answer(true);
+                return Err(timed_out(&exchange, seconds));
+            }
             Err(Failure::Error(error)) => {
                 exchange.route.upstream.note_answer(true);
                 Box::pin(retries.after_error(error, connection, &exchange, upload)).await?
@@ -174,6 +187,22 @@ async fn give_up(
         }
     }
     Failure::Overdue
+}
+
+/// Returns when the owner has neither responded nor taken any of the body for so many seconds.
+async fn time_out(seconds: Option<u64>, upload: &Upload) -> Failure {
+    let Some(seconds) = seconds else {
+        return pending().await;
+    };
+    let (began, limit) = (Instant::now(), Duration::from_secs(seconds));
+    loop {
+        let now = Instant::now();
+        let deadline = upload.awaits_owner_since(began).unwrap_or(now) + limit;
+        if deadline <= now {
+            return Failure::Timeout(seconds);
+        }
+        Box::pin(sleep_until(deadline)).await;
+    }
 }
 
 impl Retries {
@@ -259,6 +288,14 @@ fn overdue(exchange: &Exchange, arrived_at: Instant) -> Refusal {
         "the key has moved, and the request has had no response in {:.1} s (see \
          spec.router.drainSeconds); its former owner {pod} may have seen it",
         arrived_at.elapsed().as_secs_f64()
+    ))
+}
+
+fn timed_out(exchange: &Exchange, seconds: u64) -> Refusal {
+    let pod = &exchange.route.upstream.name;
+    Reason::OwnerTimeout.because(format!(
+        "the owner {pod} has not responded in {seconds} s (see \
+         spec.router.responseTimeoutSeconds), and may have seen the request"
     ))
 }
 

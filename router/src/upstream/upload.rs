@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::limits::{LINGER_MAX, LINGER_PAUSE_MAX};
 use crate::message::headers;
@@ -53,6 +53,8 @@ struct State {
     /// How many more bytes may be added to `sent`.
     room: usize,
     attempt: u32,
+    /// See [`Upload::awaits_owner_since`].
+    awaits_owner_since: Option<Instant>,
 }
 
 impl Upload {
@@ -66,6 +68,7 @@ impl Upload {
                 sent: Some(Vec::new()),
                 room: 0,
                 attempt: 0,
+                awaits_owner_since: None,
             }))
         }))
     }
@@ -105,6 +108,15 @@ impl Upload {
         }
     }
 
+    /// Since when an attempt that began at `began` has waited for the owner, to take more of the
+    /// body or to respond. `None` while it waits for the client.
+    pub fn awaits_owner_since(&self, began: Instant) -> Option<Instant> {
+        match &self.0 {
+            Some(state) => state.lock().awaits_owner_since,
+            None => Some(began),
+        }
+    }
+
     /// Whether the next attempt can begin with the first byte.
     pub fn can_restart(&self) -> bool {
         self.0
@@ -123,6 +135,7 @@ impl Upload {
             }
             state.room = if keep { BUFFER_BYTES_MAX } else { 0 };
             state.attempt += 1;
+            state.awaits_owner_since = Some(Instant::now());
             (shared.clone(), state.attempt)
         });
         RequestBody {
@@ -259,7 +272,9 @@ impl Body for RequestBody {
             Some((state, attempt)) => {
                 let mut state = state.lock();
                 if state.attempt == *attempt {
-                    state.poll_next(context)
+                    let piece = state.poll_next(context);
+                    state.awaits_owner_since = piece.is_ready().then(Instant::now);
+                    piece
                 } else {
                     Poll::Ready(Some(Err(UploadError::Superseded)))
                 }

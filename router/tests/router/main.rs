@@ -23,6 +23,7 @@ mod ports;
 mod reuse;
 mod rig;
 mod streams;
+mod timeouts;
 mod tunnels;
 mod visitors;
 mod wire;

@@ -943,6 +943,15 @@ spec:
                         description: Minimum amount of each resource required.
                         type: object
                     type: object
+                  responseTimeoutSeconds:
+                    description: |-
+                      Seconds (1 to 86400) that an owner may take to send its response headers, before the client
+                      gets a 504. Unlimited if unset. gRPC calls and Connect streams are exempt.
+                    format: int32
+                    maximum: 86400.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
                   service:
                     description: The routers' Service.
                     nullable: true

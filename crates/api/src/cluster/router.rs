@@ -65,6 +65,12 @@ pub struct RouterSpec {
     #[schemars(range(min = 1, max = 86400))]
     pub drain_seconds: Option<i32>,
 
+    /// Seconds (1 to 86400) that an owner may take to send its response headers, before the client
+    /// gets a 504. Unlimited if unset. gRPC calls and Connect streams are exempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 86400))]
+    pub response_timeout_seconds: Option<i32>,
+
     /// Maximum seconds (5 to 86400) that a terminating router keeps WebSockets and other streams
     /// open, which can delay a node drain. Defaults to 300 with `balancing.keepSlotsInUse`, and to
     /// 5 otherwise. The pod's grace period is 35 s longer. A shorter one in `podOverrides` reduces

@@ -134,6 +134,7 @@
   values: [{metadata: {labels: {team: red}}}, {metadata: {labels: {team: blue}}}]
 - {field: router.replicas, kind: Cookies, values: [1, 3, null]}
 - {field: router.resources, kind: Router, values: [{requests: {cpu: 50m}}, {limits: {memory: 512Mi}}]}
+- {field: router.responseTimeoutSeconds, kind: Router, values: [3600, 600]}
 - {field: router.service.annotations, kind: Router, values: [{example.com/team: red}, {example.com/team: blue}]}
 
 # The chart of `make chaos` lacks the permission.

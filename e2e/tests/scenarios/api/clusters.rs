@@ -505,6 +505,7 @@ pub fn make_room_for(cluster: &mut Value, at: &str) {
         spec["router"] = json!({
             "key": {"cookie": "sid"}, "missingKey": "Reject", "ownerProtocol": "HTTP2",
             "drainSeconds": 300, "keepStreamsSeconds": 60, "connectionReuse": "Always",
+            "responseTimeoutSeconds": 30,
             "service": {"annotations": {"a": "b"}}, "replicas": 3,
             "resources": spec["agent"]["resources"], "podOverrides": {}, "accessLog": true,
         });

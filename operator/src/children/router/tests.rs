@@ -17,6 +17,7 @@ fn a_router_gets_the_settings_of_the_spec_whatever_its_image() {
     let image = json!({"spec": {"containers": [{"name": "router", "image": "own:1"}]}});
     let router = json!({
         "key": {"cookie": "sid"}, "missingKey": "Assign", "drainSeconds": 9,
+        "responseTimeoutSeconds": 20,
         "accessLog": true, "connectionReuse": "Always", "cookie": {"setKey": true},
         "service": {"annotations": {"cloud.google.com/neg": "{}"}}, "podOverrides": image,
     });
@@ -31,6 +32,7 @@ fn a_router_gets_the_settings_of_the_spec_whatever_its_image() {
     for (name, value) in [
         ("MISSING_KEY", "Assign"),
         ("DRAIN_SECONDS", "9"),
+        ("RESPONSE_TIMEOUT_SECONDS", "20"),
         ("IDLE_SECONDS", "60"),
         ("ACCESS_LOG", "true"),
         ("CONNECTION_REUSE", "Always"),
