@@ -13,7 +13,7 @@ use crate::routes::Routes;
 use crate::routes::parking::ParkedSlots;
 use crate::routes::usage::Usage;
 use crate::telemetry::access_log::AccessLog;
-use crate::telemetry::log::ErrorLog;
+use crate::telemetry::log::{ErrorLog, Http2Advice};
 use crate::telemetry::metrics::Metrics;
 use crate::upstream::Pool;
 use crate::upstream::idle::IdleConnections;
@@ -31,6 +31,7 @@ pub struct Router {
     pub parked: Option<ParkedSlots>,
     pub metrics: Metrics,
     pub log: ErrorLog,
+    pub http2_advice: Http2Advice,
     pub access_log: Option<Arc<AccessLog>>,
 }
 
@@ -70,6 +71,7 @@ impl Router {
             usage: Usage::new(Instant::now()),
             metrics,
             log: ErrorLog::default(),
+            http2_advice: Http2Advice::default(),
             access_log,
         })
     }

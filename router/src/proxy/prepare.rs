@@ -97,7 +97,7 @@ pub async fn prepare(
     }
     request::add_hop(head, &client.address);
     request::fill_in_host(head);
-    translate(head, kind, router.config.owner_protocol, upload).await?;
+    translate(router, head, kind, upload).await?;
     Ok(Prepared {
         kind,
         destination,
@@ -152,13 +152,15 @@ fn destination(
     }
 }
 
-/// Gives the request the version of HTTP that the owner speaks.
+/// Gives the request the version of HTTP that the owner speaks. The router does not probe for h2c:
+/// a sidecar would accept it for an application that does not.
 async fn translate(
+    router: &Router,
     head: &mut Parts,
     kind: Kind,
-    protocol: OwnerProtocol,
     upload: &Upload,
 ) -> Result<(), Refusal> {
+    let protocol = router.config.owner_protocol;
     if kind == Kind::Grpc || (protocol == OwnerProtocol::Http2 && kind.tunnel().is_none()) {
         return request::to_http2(head);
     }
@@ -174,10 +176,14 @@ async fn translate(
     let lacks_length = head.version == Version::HTTP_2 && upload.length().is_none();
     // hyper stops sending a body when the pod switches protocols, so it must leave with the head.
     let may_be_cut = kind.tunnel().is_some() && upload.length() != Some(0);
-    if (lacks_length || may_be_cut)
-        && let Ok(Err(_)) = Box::pin(timeout(BODY_WAIT, upload.read_ahead())).await
-    {
-        return Err(broken_body());
+    if lacks_length || may_be_cut {
+        match Box::pin(timeout(BODY_WAIT, upload.read_ahead())).await {
+            Ok(read) => read.map_err(|_| broken_body())?,
+            Err(_) if lacks_length => router
+                .http2_advice
+                .give("an HTTP/2 request whose body is still open goes to its owner as HTTP/1.1"),
+            Err(_) => {}
+        }
     }
     request::to_http1(head, kind, upload.length())
 }

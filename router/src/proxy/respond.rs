@@ -4,7 +4,7 @@ use hyper::body::Body;
 use hyper::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, TRAILER};
 use hyper::http::response::Parts;
 use hyper::upgrade::OnUpgrade;
-use hyper::{Response, StatusCode};
+use hyper::{Response, StatusCode, Version};
 use slotmesh_map::slot::slot_of_key;
 
 use super::body::{Events, Plain, ResponseBody};
@@ -41,6 +41,10 @@ pub fn respond(
     let ends_login = answer.connection.is_private() && answer.exchange.client.is_http2();
     if ends_login && login == Some(Step::Challenge) {
         return Err(needs_http1());
+    }
+    if head.status == StatusCode::HTTP_VERSION_NOT_SUPPORTED && head.version != Version::HTTP_2 {
+        let advice = &answer.exchange.router().http2_advice;
+        advice.give("an owner has refused HTTP/1.1 with a 505");
     }
     let continues_login = login.is_some_and(Step::continues);
     let is_spoiled = spoils_connection(head.status, had_body, prepared.kind);

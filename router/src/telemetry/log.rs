@@ -37,6 +37,26 @@ impl ErrorLog {
     }
 }
 
+/// Tells the user of a setting that a request may have needed.
+#[derive(Default)]
+pub struct Http2Advice(Mutex<Option<Instant>>);
+
+impl Http2Advice {
+    /// Slow uploads look the same, so the advice must not fill the log.
+    const PAUSE: Duration = Duration::from_secs(600);
+
+    pub fn give(&self, observation: &str) {
+        let (mut given_at, now) = (self.0.lock(), Instant::now());
+        if given_at.is_none_or(|at| now >= at + Self::PAUSE) {
+            *given_at = Some(now);
+            tracing::info!(
+                "{observation}; for two-way streams other than gRPC, set \
+                 spec.router.ownerProtocol: HTTP2"
+            );
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

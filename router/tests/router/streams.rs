@@ -105,6 +105,23 @@ async fn websockets_work_from_an_ingress_that_speaks_h2c() {
 }
 
 #[tokio::test]
+async fn the_log_names_the_setting_that_a_two_way_stream_may_need() {
+    for is_open in [true, false] {
+        let (pod, address) = pod().await;
+        let rig = Rig::start(map(1, address), "").await;
+        let (writer, body) = Writer::new();
+        let _writer = is_open.then_some(writer);
+        let request = Request::post("http://h/k").body(body).unwrap();
+        tokio::spawn(wire::http2(rig.address).await.send_request(request));
+        let (mut owner, _) = Wire::at(&pod).await;
+        if !is_open {
+            owner.send("HTTP/1.1 505 No\ncontent-length: 0\n\n").await;
+        }
+        rig.logs("spec.router.ownerProtocol: HTTP2").await;
+    }
+}
+
+#[tokio::test]
 async fn event_streams_end_without_an_error_and_those_of_a_post_finish() {
     let ((old, first), (_port, next)) = (pod().await, closed_port());
     let rig = Rig::start(map(1, first), "").await;
