@@ -18,6 +18,8 @@ pub const HTTP2_HEAD_BYTES: u32 = 1 << 20;
 /// How long a client may keep sending after its response has ended, and how long it may pause.
 pub const LINGER_MAX: Duration = Duration::from_secs(30);
 pub const LINGER_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pause for a client that the router is too full for.
+pub const LINGER_PAUSE_WHEN_FULL: Duration = Duration::from_millis(100);
 
 /// What one HTTP/2 stream may send before the other end has taken it.
 pub const STREAM_WINDOW: u32 = 128 << 10;

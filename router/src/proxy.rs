@@ -9,6 +9,7 @@ mod exchange;
 mod grpc;
 mod login;
 mod park;
+mod place;
 mod prepare;
 mod respond;
 pub mod socket;
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 use self::body::ResponseBody;
 use self::client::Client;
 use self::deliver::Delivery;
-use crate::message::error::Refusal;
+use crate::message::error::{Reason, Refusal};
 use crate::message::login::Step;
 use crate::message::request::{self, Kind};
 use crate::router::Phase;
@@ -64,6 +65,9 @@ pub async fn answer(
         Ok(response) => response,
         Err(refusal) => {
             router.report(&refusal);
+            if refusal.reason == Reason::Overloaded {
+                client.must_make_room.store(true, Relaxed);
+            }
             if let Some(code) = refusal.reset.filter(|_| version == Version::HTTP_2)
                 && (kind == Kind::Grpc || code == h2::Reason::REFUSED_STREAM)
             {
@@ -130,7 +134,7 @@ fn close_http2_if_due(client: &Client) {
 /// know that in advance, or an Ingress would put another user's request on this connection. Only
 /// a login in progress keeps it open, because the login cannot continue on another one.
 fn close_http1_if_due(client: &Client, upload: &Upload, response: &mut Response<ResponseBody>) {
-    let is_due = client.is_beyond_limit
+    let is_due = client.must_make_room.load(Relaxed)
         || upload.progress().is_sending()
         || *client.router.phase.borrow() != Phase::Serving;
     if is_due && !Step::of(response.status(), response.headers()).is_some_and(Step::continues) {

@@ -108,6 +108,15 @@ impl Routes {
         best.or_else(|| usable.next()).or_else(|| routes.next())
     }
 
+    pub fn has_several_owners(&self) -> bool {
+        self.table
+            .pods
+            .iter()
+            .filter(|pod| !pod.slots.is_empty())
+            .nth(1)
+            .is_some()
+    }
+
     pub fn upstreams(&self) -> impl Iterator<Item = &Upstream> {
         self.upstreams.iter().map(Arc::as_ref)
     }

@@ -4,6 +4,7 @@ mod backlog;
 pub mod connection;
 pub mod idle;
 pub mod socket;
+pub mod unanswered;
 pub mod upload;
 
 use std::io;
@@ -20,6 +21,7 @@ use self::backlog::Backlog;
 use self::connection::{Connection, Http1, Http2, Tasks};
 use self::idle::{ClientId, IdleConnections, PodId};
 use self::socket::PodSocket;
+use self::unanswered::Unanswered;
 use crate::sockets;
 use crate::table::Pod;
 use crate::visitor::place::Load;
@@ -53,6 +55,7 @@ pub struct Upstream {
     /// See [`Pod::fingerprint`].
     pub fingerprint: u32,
     pub address: SocketAddr,
+    pub unanswered: Unanswered,
     tasks: Tasks,
     pool: Pool,
     state: Mutex<State>,
@@ -87,6 +90,7 @@ impl Upstream {
             uid: pod.uid.clone(),
             fingerprint: pod.fingerprint,
             address: pod.address,
+            unanswered: Unanswered::default(),
             tasks: Tasks::default(),
             pool: pool.clone(),
             state: Mutex::default(),

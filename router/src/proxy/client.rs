@@ -16,6 +16,7 @@ use crate::message::error::{Reason, Refusal};
 use crate::router::Router;
 use crate::telemetry::metrics::Counted;
 use crate::upstream::idle::ClientId;
+use crate::upstream::unanswered::Capacity;
 
 /// Connections beyond the limit that get an error response. Further ones are closed at once.
 pub const REFUSALS_MAX: u32 = 256;
@@ -31,6 +32,8 @@ pub struct Client {
     /// For `X-Forwarded-For`.
     pub address: HeaderValue,
     pub is_beyond_limit: bool,
+    /// Set if the router is too full for it. An HTTP/1.1 connection then ends with the response.
+    pub must_make_room: AtomicBool,
     /// Set while the next bytes of the connection can only be the head of a request.
     pub expects_head: AtomicBool,
     /// Set if the connection has to end with a reset.
@@ -50,11 +53,13 @@ impl Client {
     /// Returns nothing if the router has no room even to refuse this client's requests.
     pub fn new(router: &Arc<Router>, peer: SocketAddr) -> Option<Arc<Self>> {
         let (open, limit) = (&router.metrics.connections, router.config.max_connections);
+        let is_beyond_limit = open.get() >= limit.into();
         Some(Arc::new(Self {
             router: router.clone(),
             id: ClientId(CONNECTIONS.fetch_add(1, Relaxed)),
             address: peer.ip().to_canonical().to_string().try_into().ok()?,
-            is_beyond_limit: open.get() >= limit.into(),
+            is_beyond_limit,
+            must_make_room: AtomicBool::new(is_beyond_limit),
             expects_head: AtomicBool::new(true),
             login: Login::default(),
             running: AtomicU32::new(0),
@@ -78,21 +83,35 @@ impl Client {
 
     /// Counts a request as running, if the router has room for it.
     pub fn admit(self: &Arc<Self>) -> Result<Admission, Refusal> {
-        let (running, limit) = (
-            &self.router.metrics.running,
-            self.router.config.max_connections,
-        );
-        let reserved = if self.running.load(Relaxed) < FEW_REQUESTS {
-            0
-        } else {
-            limit / 10
-        };
-        if self.is_beyond_limit || running.get() >= (limit - reserved).into() {
-            return Err(overloaded(limit));
+        let running = &self.router.metrics.running;
+        if self.is_beyond_limit || running.get() >= self.running_limit().into() {
+            return Err(overloaded(self.router.config.max_connections));
         }
         running.inc();
         self.running.fetch_add(1, Relaxed);
         Ok(Admission(self.clone()))
+    }
+
+    /// The most requests that the router runs when this client begins another.
+    fn running_limit(&self) -> u32 {
+        let limit = self.router.config.max_connections;
+        if self.running.load(Relaxed) < FEW_REQUESTS {
+            limit
+        } else {
+            limit - limit / 10
+        }
+    }
+
+    /// What is left of the limits that this client's requests use up. In HTTP/1.1, each of them
+    /// also occupies a connection.
+    pub fn capacity(&self) -> Capacity {
+        let metrics = &self.router.metrics;
+        let used = if self.is_http2() {
+            metrics.running.get()
+        } else {
+            metrics.running.get().max(metrics.connections.get())
+        };
+        Capacity::new(self.running_limit(), used)
     }
 
     /// Whether a request has run since the last call.

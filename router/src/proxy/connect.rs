@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::client::Client;
 use super::park;
+use super::place::Place;
 use super::prepare::{Destination, Prepared};
 use crate::agent;
 use crate::message::error::{Reason, Refusal};
@@ -24,7 +25,7 @@ pub async fn connect(
     prepared: &Prepared,
     version: Version,
     now: Instant,
-) -> Result<(Connection, Route), Refusal> {
+) -> Result<(Connection, Route, Place), Refusal> {
     let (router, destination) = (&*client.router, prepared.destination);
     let requester = Requester {
         client: client.id,
@@ -37,21 +38,20 @@ pub async fn connect(
     };
     let route = unparked(router, destination, route).await;
     if let Some(route) = &route
-        && let Some(private) = client.login.take(route, version)
-        && !route.upstream.awaits_successor(now)
-        && let Some(private) = Box::pin(private.ready()).await
+        && let Some(place) = Place::take(client, &route.upstream)
     {
-        return Ok((private, route.clone()));
-    }
-    if let Some(connection) = route
-        .as_ref()
-        .and_then(|route| route.upstream.reuse(version, requester, now))
-        && let Some(route) = route
-    {
-        return Ok((connection, route));
+        if let Some(private) = client.login.take(route, version)
+            && !route.upstream.awaits_successor(now)
+            && let Some(private) = Box::pin(private.ready()).await
+        {
+            return Ok((private, route.clone(), place));
+        }
+        if let Some(connection) = route.upstream.reuse(version, requester, now) {
+            return Ok((connection, route.clone(), place));
+        }
     }
     // Boxed, so that the many requests which find an open connection stay small.
-    Box::pin(wait(router, prepared, version, requester, route)).await
+    Box::pin(wait(client, prepared, version, requester, route)).await
 }
 
 /// The route, or if its slot is parked, the one that the request has after waiting.
@@ -83,18 +83,20 @@ fn pick(router: &Router, destination: Destination, now: Instant) -> Option<Route
 /// Waits for a connection to whichever pod owns the slot by then, beginning with the route `first`.
 /// The request's body stays unread meanwhile, so its size does not matter.
 async fn wait(
-    router: &Router,
+    client: &Client,
     prepared: &Prepared,
     version: Version,
     requester: Requester,
     mut first: Option<Route>,
-) -> Result<(Connection, Route), Refusal> {
+) -> Result<(Connection, Route, Place), Refusal> {
+    let router = &*client.router;
     let seconds = router.config.wait_seconds;
     let waiting_max = router.config.max_waiting;
     let destination = prepared.destination;
     let mut changes = router.routes.subscribe();
     let mut obstacle: Option<(String, io::Error)> = None;
     let mut waiting = None;
+    let mut held: Option<Place> = None;
     let attempts = async {
         loop {
             changes.mark_unchanged();
@@ -110,12 +112,16 @@ async fn wait(
                 }
             };
             match route {
-                None => obstacle = None,
+                None => (obstacle, held) = (None, None),
                 Some(route) => {
                     // The slot must not be reported as idle while the request is on its way.
                     let _in_use = prepared
                         .keeps_slot()
                         .then(|| router.usage.enter(route.slot));
+                    let place = match held.take().filter(|place| place.is_at(&route.upstream)) {
+                        Some(place) => place,
+                        None => Place::wait_for(client, &route.upstream).await?,
+                    };
                     let name = &route.upstream.name;
                     obstacle.take_if(|(pod, _)| pod != name);
                     let (_, cause) = obstacle
@@ -126,7 +132,7 @@ async fn wait(
                         connected = route.upstream.connect(version, requester) => connected,
                     };
                     match connected {
-                        Ok(connection) => return Ok((connection, route)),
+                        Ok(connection) => return Ok((connection, route, place)),
                         Err(error) => *cause = error,
                     }
                     if cause.kind() == io::ErrorKind::ConnectionRefused {
@@ -135,6 +141,10 @@ async fn wait(
                             route.upstream.expect_successor(Instant::now());
                         }
                     }
+                    if waiting.is_none() {
+                        place.check_waiting(router)?;
+                    }
+                    held = Some(place);
                 }
             }
             waiting = waiting

@@ -90,7 +90,7 @@ pub async fn deliver(
     };
     let arrived_at = now;
     loop {
-        let (mut connection, route) = connect(client, prepared, version, now).await?;
+        let (mut connection, route, place) = connect(client, prepared, version, now).await?;
         let mut exchange = Box::new(Exchange::begin(client, route, prepared));
         if exchange.has_key {
             let (slot, assignment) = (exchange.route.slot, &exchange.route.assignment);
@@ -115,6 +115,7 @@ pub async fn deliver(
             why = give_up(&mut exchange, cutoff.as_deref_mut(), prepared.kind, upload) => Err(why),
             why = time_out(response_timeout, upload) => Err(why),
         };
+        drop(place);
         head = match outcome {
             // Some servers send it when they close an idle connection (RFC 9110 section 15.5.9).
             Ok(response)

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::Client;
-use crate::limits::{LINGER_MAX, LINGER_PAUSE_MAX};
+use crate::limits::{LINGER_MAX, LINGER_PAUSE_MAX, LINGER_PAUSE_WHEN_FULL};
 use crate::message::target::RequestLine;
 use crate::sockets;
 
@@ -122,8 +122,13 @@ impl Drop for ClientSocket {
 /// Discards what the client still sends. Closing a socket with unread bytes resets the connection,
 /// and a client that is still writing its request would never read the response (RFC 9112 section
 /// 9.6). The connection counts towards the limit meanwhile.
-async fn linger(mut stream: TcpStream, _client: Arc<Client>) {
+async fn linger(mut stream: TcpStream, client: Arc<Client>) {
+    let pause_max = if client.must_make_room.load(Relaxed) {
+        LINGER_PAUSE_WHEN_FULL
+    } else {
+        LINGER_PAUSE_MAX
+    };
     let _ = stream.shutdown().await;
     let mut discarded = vec![0; 4096];
-    while let Ok(Ok(1..)) = timeout(LINGER_PAUSE_MAX, stream.read(&mut discarded)).await {}
+    while let Ok(Ok(1..)) = timeout(pause_max, stream.read(&mut discarded)).await {}
 }

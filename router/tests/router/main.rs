@@ -11,6 +11,7 @@ mod endings;
 mod failover;
 mod frames;
 mod http;
+mod hung_pods;
 mod keys;
 mod leftovers;
 mod limits;

@@ -1,0 +1,79 @@
+//! A request's place among the [unanswered](crate::upstream::unanswered) requests of its pod.
+
+use std::sync::Arc;
+
+use super::client::Client;
+use crate::message::error::{Reason, Refusal};
+use crate::router::Router;
+use crate::upstream::Upstream;
+use crate::upstream::unanswered::Capacity;
+
+/// Exists from the choice of a route until the head of the response.
+pub struct Place(Arc<Upstream>);
+
+impl Place {
+    /// A place, if one is free now.
+    pub fn take(client: &Client, upstream: &Arc<Upstream>) -> Option<Self> {
+        is_free(client, upstream).then(|| Self::new(upstream))
+    }
+
+    pub async fn wait_for(client: &Client, upstream: &Arc<Upstream>) -> Result<Self, Refusal> {
+        let unanswered = &upstream.unanswered;
+        if unanswered
+            .wait_for_place(|| is_free(client, upstream))
+            .await
+        {
+            Ok(Self::new(upstream))
+        } else {
+            Err(over_its_share(upstream))
+        }
+    }
+
+    fn new(upstream: &Arc<Upstream>) -> Self {
+        upstream.unanswered.begin();
+        Self(upstream.clone())
+    }
+
+    pub fn is_at(&self, upstream: &Arc<Upstream>) -> bool {
+        Arc::ptr_eq(&self.0, upstream)
+    }
+
+    /// Refuses the request if its pod has used up its share of the requests that wait for an owner.
+    pub fn check_waiting(&self, router: &Router) -> Result<(), Refusal> {
+        let capacity = Capacity::new(router.config.max_waiting, router.metrics.waiting.get());
+        let others = self.0.unanswered.count().saturating_sub(1);
+        if is_within_share(router, capacity, others) {
+            Ok(())
+        } else {
+            Err(over_its_share(&self.0))
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.0.unanswered.end();
+    }
+}
+
+fn is_free(client: &Client, upstream: &Upstream) -> bool {
+    is_within_share(
+        &client.router,
+        client.capacity(),
+        upstream.unanswered.count(),
+    )
+}
+
+/// The only owner keeps the whole limit, because there is nobody to leave room for.
+fn is_within_share(router: &Router, capacity: Capacity, unanswered: u32) -> bool {
+    capacity.allows(unanswered) || !router.routes.borrow().has_several_owners()
+}
+
+fn over_its_share(upstream: &Upstream) -> Refusal {
+    Reason::Overloaded.because(format!(
+        "the owner {} has not responded to {} requests, and this router keeps the rest of its limit \
+         for other pods; check that pod, or run more routers",
+        upstream.name,
+        upstream.unanswered.count()
+    ))
+}

@@ -1,0 +1,107 @@
+//! The requests of one pod that have no response yet, and how many it may have.
+//!
+//! A hung pod keeps every request that it gets. So the fuller the router is, the fewer a pod may
+//! have: one hung pod stops at 80 % of a limit, and three leave 4 %. A pod that responds works off a
+//! burst instead, so a request beyond that share waits for as long as others end.
+
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+/// A pod that ends none of its requests for so long is not working off a burst.
+const PROGRESS_WAIT: Duration = Duration::from_millis(250);
+/// The longest wait for a place. A pod can also hang for only some of its requests.
+const PLACE_WAIT: Duration = Duration::from_secs(2);
+/// For so long after a refusal no request waits, because those that wait fill the router too.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(1);
+
+/// How much is left of one of the router's limits.
+#[derive(Clone, Copy, Debug)]
+pub struct Capacity {
+    limit: u32,
+    free: u32,
+}
+
+impl Capacity {
+    pub fn new(limit: u32, used: i64) -> Self {
+        let free = u32::try_from(i64::from(limit) - used).unwrap_or(0);
+        Self { limit, free }
+    }
+
+    /// Whether a pod with so many unanswered requests may get another.
+    pub fn allows(self, unanswered: u32) -> bool {
+        u64::from(unanswered) * u64::from(self.limit) <= 20 * u64::from(self.free).pow(2)
+    }
+}
+
+#[derive(Default)]
+pub struct Unanswered {
+    begun: AtomicU32,
+    ended: AtomicU32,
+    place_is_free: Notify,
+    refused_at: Mutex<Option<Instant>>,
+}
+
+impl Unanswered {
+    pub fn count(&self) -> u32 {
+        self.begun
+            .load(Relaxed)
+            .wrapping_sub(self.ended.load(Relaxed))
+    }
+
+    pub fn begin(&self) {
+        self.begun.fetch_add(1, Relaxed);
+    }
+
+    pub fn end(&self) {
+        self.ended.fetch_add(1, Relaxed);
+        self.place_is_free.notify_one();
+    }
+
+    /// Waits until `has_place` is true. Returns false if the request is to be refused.
+    pub async fn wait_for_place(&self, has_place: impl Fn() -> bool) -> bool {
+        let is_refusing = self
+            .refused_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < REFUSAL_MEMORY);
+        let mut is_moving = !is_refusing;
+        let deadline = Instant::now() + PLACE_WAIT;
+        while !has_place() {
+            if !is_moving || Instant::now() >= deadline {
+                *self.refused_at.lock() = Some(Instant::now());
+                return false;
+            }
+            let ended = self.ended.load(Relaxed);
+            let woken = timeout(PROGRESS_WAIT, self.place_is_free.notified()).await;
+            is_moving = woken.is_ok() || self.ended.load(Relaxed) != ended;
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pods_that_hang_one_after_another_leave_room() {
+        let mut used = 0;
+        let percent_left = [(); 3].map(|()| {
+            let before = used;
+            while Capacity::new(20_000, used.into()).allows(used - before) {
+                used += 1;
+            }
+            (20_000 - used + 100) / 200
+        });
+        assert_eq!(percent_left, [20, 8, 4]);
+    }
+
+    #[test]
+    fn a_pod_without_unanswered_requests_always_gets_one() {
+        assert!(Capacity::new(200, 300).allows(0));
+        assert!(!Capacity::new(200, 300).allows(1));
+    }
+}
