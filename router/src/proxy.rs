@@ -5,6 +5,7 @@ mod cancels;
 pub mod client;
 mod connect;
 mod deliver;
+mod departure;
 mod exchange;
 mod grpc;
 mod login;
@@ -50,17 +51,12 @@ pub async fn answer(
     let log = router.access_log.as_ref();
     let mut entry = log.map(|log| Box::new(Entry::begin(log, &router.config.key, &head, began)));
     let error_form = kind.error_form(&head);
-    let watch = match version {
-        Version::HTTP_2 => Some(client.watch_cancel(began).await),
-        _ => None,
-    };
+    let watch = client.watch_cancel(began).await;
     let outcome = forward(&client, kind, head, &upload, began, entry.as_deref_mut()).await;
     if let Some(entry) = &mut entry {
         entry.end(outcome.as_ref().map(Response::status));
     }
-    if let Some(watch) = watch {
-        watch.answered();
-    }
+    watch.answered();
     let mut response = match outcome {
         Ok(response) => response,
         Err(refusal) => {

@@ -58,6 +58,8 @@ fn protocols(router: &Router) -> Http {
     http.http1()
         .max_buf_size(limits::REQUEST_HEAD_BYTES)
         .max_headers(limits::HEADERS)
+        // hyper would drop a request when its client closes. `ClientSocket` notices that instead.
+        .half_close(true)
         .preserve_header_case(true);
     http.http2()
         // More than the router takes, so that the surplus is refused instead of waiting unseen in
@@ -94,6 +96,7 @@ async fn serve_connection(http: Arc<Http>, stream: TcpStream, client: Arc<Client
         };
         match end {
             End::Flood => return report(&client, &"a flood of cancelled calls"),
+            End::ClientHasLeft => return,
             End::Due if is_closing => return,
             End::Due => connection.as_mut().graceful_shutdown(),
         }
@@ -104,6 +107,7 @@ async fn serve_connection(http: Arc<Http>, stream: TcpStream, client: Arc<Client
 /// Why the router ends a client's connection.
 enum End {
     Flood,
+    ClientHasLeft,
     /// It is idle, or the client is to connect anew.
     Due,
 }
@@ -116,9 +120,11 @@ async fn reason_to_end(client: &Client, is_closing: bool) -> End {
     };
     // After a graceful shutdown the last response may still be on its way to a slow reader.
     let period = if is_closing { first_wait } else { IDLE_MAX };
+    let wait_for_owner = Duration::from_secs(client.router.config.wait_seconds);
     tokio::select! {
         biased;
         () = client.flooding() => End::Flood,
+        () = client.departure.due(wait_for_owner) => End::ClientHasLeft,
         () = client.closing(), if !is_closing => End::Due,
         () = idle(client, first_wait, period) => End::Due,
     }

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::cancels::{EARLY, EarlyCancels};
+use super::departure::{Close, Departure, Handover};
 use super::login::Login;
 use crate::message::error::{Reason, Refusal};
 use crate::router::Router;
@@ -39,6 +40,7 @@ pub struct Client {
     /// Set if the connection has to end with a reset.
     pub needs_reset: AtomicBool,
     pub login: Login,
+    pub departure: Departure,
     running: AtomicU32,
     was_used: AtomicBool,
     is_http2: AtomicBool,
@@ -62,6 +64,7 @@ impl Client {
             must_make_room: AtomicBool::new(is_beyond_limit),
             expects_head: AtomicBool::new(true),
             login: Login::default(),
+            departure: Departure::default(),
             running: AtomicU32::new(0),
             was_used: AtomicBool::new(false),
             is_http2: AtomicBool::new(false),
@@ -79,6 +82,7 @@ impl Client {
         self.is_http10.store(version == Version::HTTP_10, Relaxed);
         self.was_used.store(true, Relaxed);
         self.expects_head.store(false, Relaxed);
+        self.departure.note_handover(Handover::Waiting);
     }
 
     /// Counts a request as running, if the router has room for it.
@@ -141,7 +145,7 @@ impl Client {
         self.is_http2.load(Relaxed)
     }
 
-    /// Begins to watch whether a call of HTTP/2 is cancelled at once.
+    /// Begins to watch whether the client stays for the response.
     pub async fn watch_cancel(&self, began: Instant) -> CancelWatch<'_> {
         let watch = CancelWatch {
             client: self,
@@ -149,7 +153,7 @@ impl Client {
         };
         // hyper looks for a reset only when the call has to wait. If this one is likely to be
         // cancelled already, let it look before the call is sent to a pod.
-        if self.early_cancels.lock().are_recent(began) {
+        if self.is_http2() && self.early_cancels.lock().are_recent(began) {
             tokio::task::yield_now().await;
         }
         watch
@@ -181,6 +185,12 @@ impl CancelWatch<'_> {
 
 impl Drop for CancelWatch<'_> {
     fn drop(&mut self) {
+        let metrics = &self.client.router.metrics;
+        match (self.client.departure.close(), self.began) {
+            (Some(Close::AfterSending), _) => metrics.left_after_sending.inc(),
+            (_, Some(_)) => metrics.gave_up.inc(),
+            (_, None) => {}
+        }
         let Some(began) = self.began else { return };
         let now = Instant::now();
         if now < began + EARLY && self.client.early_cancels.lock().add(now) {

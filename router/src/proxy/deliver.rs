@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode, Version};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::client::Client;
 use super::connect::connect;
+use super::departure::Handover;
 use super::exchange::Exchange;
 use super::grpc::Cutoff;
 use super::prepare::{Prepared, broken_body};
@@ -103,6 +104,13 @@ pub async fn deliver(
         let mut cutoff = matches!(prepared.kind, Kind::Grpc | Kind::ConnectStream)
             .then(|| Box::new(Cutoff::new(&exchange, &head, upload.progress())));
         let request = Request::from_parts(*head, upload.begin_attempt(version == Version::HTTP_2));
+        client.departure.note_handover(match &connection {
+            Connection::Http1(connection) => Handover::Http1(connection.sending.clone()),
+            Connection::Http2(_) => Handover::Http2 {
+                has_body: !request.body().is_end_stream(),
+                upload: upload.progress(),
+            },
+        });
         // Calls have deadlines of their own, and a stream may begin with a long silence.
         let response_timeout = client
             .router
@@ -157,6 +165,7 @@ pub async fn deliver(
         if let Some(entry) = &mut entry {
             entry.repeated();
         }
+        client.departure.note_handover(Handover::Waiting);
         request::remove_ownership(&mut head.headers);
         now = Instant::now();
     }

@@ -7,14 +7,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use futures::FutureExt;
+use rustix::io::ioctl_fionread;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::client::Client;
+use super::departure::Close;
 use crate::limits::{LINGER_MAX, LINGER_PAUSE_MAX, LINGER_PAUSE_WHEN_FULL};
 use crate::message::target::RequestLine;
 use crate::sockets;
+
+/// So much of the responses to a client that has closed is discarded, so that the requests which it
+/// has sent after them are still delivered.
+const DISCARDED_BYTES_MAX: usize = 64 << 10;
 
 pub struct ClientSocket {
     /// Absent only after [`Self::into_parts`] and in `drop`.
@@ -24,6 +31,10 @@ pub struct ClientSocket {
     /// The rest of a read that has grown by escaping.
     escaped: Bytes,
     has_client_closed: bool,
+    read_bytes: u64,
+    /// The bytes that have arrived, read or not, and when that number last grew.
+    arrived: (u64, Instant),
+    discarded_bytes: usize,
 }
 
 impl ClientSocket {
@@ -34,6 +45,9 @@ impl ClientSocket {
             line: RequestLine::End,
             escaped: Bytes::new(),
             has_client_closed: false,
+            read_bytes: 0,
+            arrived: (0, Instant::now()),
+            discarded_bytes: 0,
         }
     }
 
@@ -45,6 +59,45 @@ impl ClientSocket {
     fn stream(&mut self) -> io::Result<Pin<&mut TcpStream>> {
         let stream = self.stream.as_mut().ok_or(io::ErrorKind::NotConnected)?;
         Ok(Pin::new(stream))
+    }
+
+    /// Notices that an HTTP/1.1 client has closed while hyper does not read, as between a request
+    /// and its response.
+    fn watch_for_close(&mut self, context: &mut Context<'_>) {
+        let departure = &self.client.departure;
+        let Some(stream) = &self.stream else { return };
+        if self.has_client_closed || self.client.is_http2() || departure.close().is_some() {
+            return;
+        }
+        let (unread_bytes, has_closed) =
+            match stream.poll_peek(context, &mut ReadBuf::new(&mut [0])) {
+                Poll::Pending => (0, false),
+                Poll::Ready(Ok(0) | Err(_)) => (0, true),
+                // The close can be behind a body that stays unread until there is an owner. Nothing
+                // wakes the task for it, but the wait for an owner does so periodically.
+                Poll::Ready(Ok(_)) if departure.is_waiting() => {
+                    let events = stream.ready(Interest::READABLE).now_or_never();
+                    let has_closed = matches!(events, Some(Ok(events)) if events.is_read_closed());
+                    (ioctl_fionread(stream).unwrap_or(0), has_closed)
+                }
+                Poll::Ready(Ok(_)) => (0, false),
+            };
+        let (arrived_bytes, arrived_at) = &mut self.arrived;
+        if self.read_bytes + unread_bytes > *arrived_bytes {
+            (*arrived_bytes, *arrived_at) = (self.read_bytes + unread_bytes, Instant::now());
+        }
+        if has_closed {
+            departure.note_close(Close::after(arrived_at.elapsed()));
+        }
+    }
+
+    /// Hides the error of a write to an HTTP/1.1 client, within [`DISCARDED_BYTES_MAX`].
+    fn discard(&mut self, bytes: usize, error: io::Error) -> io::Result<usize> {
+        self.discarded_bytes += bytes;
+        if self.client.is_http2() || self.discarded_bytes > DISCARDED_BYTES_MAX {
+            return Err(error);
+        }
+        Ok(bytes)
     }
 }
 
@@ -59,6 +112,7 @@ impl AsyncRead for ClientSocket {
             let outcome = ready!(self.stream()?.poll_read(context, buffer));
             let read = buffer.filled().get(start..).unwrap_or_default();
             self.has_client_closed = read.is_empty();
+            self.read_bytes += read.len() as u64;
             // hyper reads only while it has no whole head. So even if a client sends ahead, the
             // first line of these bytes is part of a head, and no body is ever changed.
             if self.client.expects_head.swap(false, Relaxed) {
@@ -82,7 +136,8 @@ impl AsyncWrite for ClientSocket {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.stream()?.poll_write(context, bytes)
+        let written = ready!(self.stream()?.poll_write(context, bytes));
+        Poll::Ready(written.or_else(|error| self.discard(bytes.len(), error)))
     }
 
     fn poll_write_vectored(
@@ -90,14 +145,18 @@ impl AsyncWrite for ClientSocket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        sockets::poll_write_slices(self.stream()?, context, slices)
+        let written = ready!(sockets::poll_write_slices(self.stream()?, context, slices));
+        let bytes = || slices.iter().map(|slice| slice.len()).sum();
+        Poll::Ready(written.or_else(|error| self.discard(bytes(), error)))
     }
 
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// hyper calls this each time its task runs.
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.watch_for_close(context);
         Poll::Ready(Ok(()))
     }
 

@@ -30,6 +30,8 @@ pub struct Metrics {
     confirmed_at: Mutex<Instant>,
     pub with_key: IntCounter,
     pub without_key: IntCounter,
+    pub left_after_sending: IntCounter,
+    pub gave_up: IntCounter,
     pub retries: IntCounter,
     pub parked: Histogram,
     pub unparked: IntCounter,
@@ -81,6 +83,12 @@ impl Metrics {
             "key",
             &[],
         )?;
+        let clients_left = counters(
+            "clients_left_total",
+            "Requests whose client left before the head of the response.",
+            "reason",
+            &[],
+        )?;
         let map_age = named(
             "map_age_seconds",
             "Time since an agent last confirmed the map.",
@@ -108,6 +116,8 @@ impl Metrics {
             confirmed_at: Mutex::new(Instant::now()),
             with_key: by_key.with_label_values(&["present"]),
             without_key: by_key.with_label_values(&["missing"]),
+            left_after_sending: clients_left.with_label_values(&["AfterSending"]),
+            gave_up: clients_left.with_label_values(&["GaveUp"]),
             retries: counter(
                 "retries_total",
                 "Requests that were repeated although a pod may have seen them.",

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::backlog::{Accepted, Position};
-use super::socket::PodSocket;
+use super::socket::{PodSocket, Sending};
 use super::upload::RequestBody;
 use crate::limits;
 use crate::seldom::seldom;
@@ -51,7 +51,7 @@ impl Connection {
     ) -> impl Future<Output = Result<Response<Incoming>, SendError>> {
         let response = match self {
             Self::Http1(connection) => {
-                request.body_mut().note_end_in(&connection.reports_resets);
+                request.body_mut().note_end_in(&connection.sending);
                 Either::Left(connection.sender.try_send_request(request))
             }
             Self::Http2(Stream { connection, .. }) => {
@@ -109,7 +109,7 @@ pub struct Http1 {
     /// Set from the first response on.
     pub(super) accepted: Option<Accepted>,
     _task: AbortOnDropHandle<()>,
-    reports_resets: Arc<AtomicBool>,
+    pub sending: Arc<Sending>,
     is_private: bool,
 }
 
@@ -119,7 +119,7 @@ impl Http1 {
         position: Position,
         tasks: &Tasks,
     ) -> io::Result<Self> {
-        let reports_resets = socket.reports_resets.clone();
+        let sending = socket.sending.clone();
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(limits::RESPONSE_HEAD_BYTES)
             .max_headers(limits::HEADERS)
@@ -137,7 +137,7 @@ impl Http1 {
             position,
             accepted: None,
             _task: AbortOnDropHandle::new(task),
-            reports_resets,
+            sending,
             is_private: false,
         })
     }

@@ -20,10 +20,33 @@ use tokio::sync::oneshot;
 
 use crate::sockets;
 
+/// How far the current HTTP/1.1 request of a connection has come.
+#[derive(Default)]
+pub struct Sending {
+    /// hyper has taken all of the body.
+    is_taken: AtomicBool,
+    /// The kernel has all of the request, and sends it even after a close.
+    is_written: AtomicBool,
+}
+
+impl Sending {
+    pub fn begin(&self) {
+        self.is_taken.store(false, Relaxed);
+        self.is_written.store(false, Relaxed);
+    }
+
+    pub fn note_taken(&self) {
+        self.is_taken.store(true, Relaxed);
+    }
+
+    pub fn is_written(&self) -> bool {
+        self.is_written.load(Relaxed)
+    }
+}
+
 pub struct PodSocket {
     pub stream: TcpStream,
-    /// Set when nothing is left to send of the current HTTP/1.1 request's body.
-    pub reports_resets: Arc<AtomicBool>,
+    pub sending: Arc<Sending>,
     first_read: Option<oneshot::Sender<()>>,
 }
 
@@ -31,7 +54,7 @@ impl PodSocket {
     pub fn new(stream: TcpStream) -> Self {
         Self {
             stream,
-            reports_resets: Arc::default(),
+            sending: Arc::default(),
             first_read: None,
         }
     }
@@ -62,7 +85,7 @@ impl AsyncRead for PodSocket {
     ) -> Poll<io::Result<()>> {
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         self.first_read = None;
-        if self.reports_resets.load(Relaxed) {
+        if self.sending.is_taken.load(Relaxed) {
             return Poll::Ready(read);
         }
         Poll::Ready(unless_reset(read, || ()))
@@ -92,7 +115,10 @@ impl AsyncWrite for PodSocket {
         true
     }
 
+    /// hyper calls this when it has written all that it has taken.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let is_taken = self.sending.is_taken.load(Relaxed);
+        self.sending.is_written.store(is_taken, Relaxed);
         Poll::Ready(Ok(()))
     }
 

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::error::Error;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
@@ -15,6 +14,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
+use super::socket::Sending;
 use crate::limits::{LINGER_MAX, LINGER_PAUSE_MAX};
 use crate::message::headers;
 
@@ -142,7 +142,7 @@ impl Upload {
             attempt,
             stalls: Weak::new(),
             stall: None,
-            has_ended: None,
+            sending: None,
         }
     }
 }
@@ -244,7 +244,7 @@ pub struct RequestBody {
     attempt: Option<(Arc<Mutex<State>>, u32)>,
     stalls: Weak<()>,
     stall: Option<Arc<()>>,
-    has_ended: Option<Arc<AtomicBool>>,
+    sending: Option<Arc<Sending>>,
 }
 
 impl RequestBody {
@@ -254,11 +254,14 @@ impl RequestBody {
         self.stalls = Arc::downgrade(stalls);
     }
 
-    /// Makes the flag show whether the whole body has been taken.
-    pub fn note_end_in(&mut self, flag: &Arc<AtomicBool>) {
-        let is_empty = self.is_end_stream();
-        flag.store(is_empty, Relaxed);
-        self.has_ended = (!is_empty).then(|| flag.clone());
+    /// Makes `sending` show whether the whole body has been taken.
+    pub fn note_end_in(&mut self, sending: &Arc<Sending>) {
+        sending.begin();
+        if self.is_end_stream() {
+            sending.note_taken();
+        } else {
+            self.sending = Some(sending.clone());
+        }
     }
 }
 
@@ -281,10 +284,10 @@ impl Body for RequestBody {
             }
         };
         self.stall = self.stalls.upgrade().filter(|_| piece.is_ready());
-        if let Some(flag) = &self.has_ended
+        if let Some(sending) = &self.sending
             && self.is_end_stream()
         {
-            flag.store(true, Relaxed);
+            sending.note_taken();
         }
         piece
     }

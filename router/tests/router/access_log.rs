@@ -64,7 +64,7 @@ async fn refused_and_abandoned_requests_have_lines_too() {
 
     let client = Wire::to(rig.address, "GET /k HTTP/1.1\nhost: h\n\n").await;
     rig.counts("waiting_requests 1").await;
-    drop(client);
+    client.give_up().await;
     let slot = slot("k").parse::<u16>().unwrap();
     let expected = json!({"status": 499, "slot": slot, "owner_seconds": null});
     assert_fields(&soon(lines.recv()).await.unwrap(), &expected);

@@ -1,5 +1,6 @@
 //! Beyond a limit comes a clear refusal, and afterwards all is as before.
 
+use futures::future::join_all;
 use serde_json::Value;
 
 use crate::rig::{Rig, closed_port, map, pod};
@@ -32,7 +33,7 @@ async fn only_so_many_wait_and_a_client_that_leaves_makes_room() {
         &rig.ask("GET /k").await.rest().await,
         &[" 503 ", "Overloaded"],
     );
-    drop(waiting);
+    join_all(waiting.map(Wire::give_up)).await;
     rig.counts("waiting_requests 0").await;
 }
 

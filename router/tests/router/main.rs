@@ -5,6 +5,7 @@
 mod access_log;
 mod agents;
 mod browser_calls;
+mod closing;
 mod conformance;
 mod differential;
 mod endings;

@@ -57,6 +57,11 @@ impl Wire {
         .await;
     }
 
+    /// Closes so late that the router does not deliver the request any more.
+    pub async fn give_up(self) {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+
     /// Reads up to an empty line.
     pub async fn head(&mut self) -> String {
         let mut head = String::new();

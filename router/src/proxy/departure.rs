@@ -1,0 +1,125 @@
+//! What happens when an HTTP/1.1 client closes its connection before it has the response.
+//!
+//! | the close comes | the client | the router |
+//! |---|---|---|
+//! | right after its last byte | does not want the response, like ffmpeg or a beacon | delivers the request, and then closes too |
+//! | later | has given up | cancels the request |
+//!
+//! If the request is incomplete, hyper fails its body, so the pod never sees its end.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::limits::LINGER_MAX;
+use crate::upstream::socket::Sending;
+use crate::upstream::upload::Progress;
+
+/// A client that was silent for so long before it closed has waited for the response. It leaves
+/// time for a lost FIN, which Linux sends again after 200 ms.
+const PATIENCE_MIN: Duration = Duration::from_millis(400);
+/// Time for a pod to read a delivered request. Some servers cancel it when they see the close, and
+/// a client that has closed only its sending side can still get a prompt response.
+const READ_TIME: Duration = Duration::from_secs(1);
+/// The longest that the router takes to deliver a request after its owner is found.
+const DELIVERY_MAX: Duration = Duration::from_secs(300);
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Close {
+    AfterSending,
+    GaveUp,
+}
+
+impl Close {
+    pub fn after(silence: Duration) -> Self {
+        if silence < PATIENCE_MIN {
+            Self::AfterSending
+        } else {
+            Self::GaveUp
+        }
+    }
+}
+
+/// How far the client's latest request has come.
+#[derive(Default)]
+pub enum Handover {
+    /// It has no connection to an owner yet.
+    #[default]
+    Waiting,
+    Http1(Arc<Sending>),
+    Http2 {
+        has_body: bool,
+        upload: Progress,
+    },
+}
+
+impl Handover {
+    /// The time that the pod gets from now on, if it has the whole request.
+    fn read_time(&self) -> Option<Duration> {
+        match self {
+            Self::Waiting => None,
+            Self::Http1(sending) => sending.is_written().then_some(READ_TIME),
+            Self::Http2 {
+                has_body: false, ..
+            } => Some(READ_TIME),
+            // The reset of a stream discards what the application has not read.
+            Self::Http2 { upload, .. } => (!upload.is_sending()).then_some(LINGER_MAX),
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Departure {
+    close: OnceLock<Close>,
+    closed: Notify,
+    handover: Mutex<Handover>,
+}
+
+impl Departure {
+    pub fn close(&self) -> Option<Close> {
+        self.close.get().copied()
+    }
+
+    pub fn note_close(&self, close: Close) {
+        self.close.get_or_init(|| close);
+        self.closed.notify_one();
+    }
+
+    pub fn note_handover(&self, handover: Handover) {
+        *self.handover.lock() = handover;
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        matches!(*self.handover.lock(), Handover::Waiting)
+    }
+
+    /// Returns when the router is to pass the client's close on. A response that ends sooner ends
+    /// the connection by itself.
+    pub async fn due(&self, wait_for_owner: Duration) {
+        while self.close().is_none() {
+            self.closed.notified().await;
+        }
+        if self.close() == Some(Close::AfterSending) {
+            let _ = Box::pin(timeout(wait_for_owner + DELIVERY_MAX, self.delivered())).await;
+        }
+    }
+
+    async fn delivered(&self) {
+        let mut delivered_at = None;
+        loop {
+            let read_time = self.handover.lock().read_time();
+            match read_time {
+                Some(time) if delivered_at.get_or_insert_with(Instant::now).elapsed() >= time => {
+                    return;
+                }
+                Some(_) => {}
+                None => delivered_at = None,
+            }
+            sleep(CHECK_PERIOD).await;
+        }
+    }
+}
