@@ -2,6 +2,7 @@
 //! it prints the differences.
 
 mod cases;
+mod conversations;
 mod message;
 
 use std::net::SocketAddr;
