@@ -8,7 +8,7 @@
 //! | 1 | are the same: it learns its address | `NoKeys` |
 //! | 2 | do not both answer | wait |
 //! | 3 | are a cache | `Cache` |
-//! | 4 | remember a common server. Each claim among them has passed this gate, so epochs say which is newer | `NewerCopyStays` |
+//! | 4 | remember a common server. Each claim among them has passed this gate, so epochs say which is newer | `NewerCopyStays`; but wait if that would force a [takeover](super::replicas) that is to wait |
 //! | 5 | do not, and any two listed servers are of clusters that share slots and have keys | wait for a person |
 //! | 6 | include a blank one that is in the middle of another meeting | wait: nobody sees yet which cluster it joins |
 //! | 7 | any other | `NoKeys` |
@@ -58,6 +58,8 @@ impl Gate<'_> {
             return Ok(Proof::Cache); // Row 3.
         }
         if own.topology.is_related_to(&other.topology) {
+            self.await_better_copy(own, other)?;
+            self.await_better_copy(other, own)?;
             return Ok(Proof::NewerCopyStays); // Row 4.
         }
 

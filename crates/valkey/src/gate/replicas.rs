@@ -7,7 +7,7 @@
 //! | 1 | the replica copies a stranger | wait: it drops that copy |
 //! | 2 | a later owner of the slots answers, or its replica does | wait: this replica has missed a move |
 //! | 3 | the primary answers, and has other slots than the replica knows, has a later owner, or has not restarted behind the replica | wait |
-//! | 4 | it has restarted without any key, and all replicas that it hears were asked | `NewerCopyStays` |
+//! | 4 | it has restarted without any key, and all replicas that it hears were asked | `NewerCopyStays`; but wait while the map waits for a third pod's disk, and the replica cannot find the primary to sync from it |
 //! | 5 | it has restarted, the replica [is behind](crate::lag), and the primary's disk is newer or still loads | wait: the replica syncs from it |
 //! | 6 | it has restarted, and the agent saw the replica catch up within [`LAG_MAX`], and not fall behind the log since | `InSync` |
 //! | 7 | it has restarted without `appendonly`, and the replica is in sync | `InSync` |
@@ -116,6 +116,7 @@ impl Gate<'_> {
                 .replicas_of(primary.me())
                 .filter(|node| node.is_up);
             self.require_asked(heard.filter_map(|node| node.address))?;
+            self.await_better_copy(primary, replica)?;
             return Ok(Proof::NewerCopyStays); // Row 4.
         }
         // Row 5.
@@ -132,6 +133,32 @@ impl Gate<'_> {
             return Ok(Proof::InSync); // Row 7.
         }
         Err(Wait::Servers) // Row 8.
+    }
+
+    /// If a primary has lost all its keys, the takeover by this replica would wipe the disk that
+    /// their slots wait for. That is urgent only once the replica can find the primary.
+    pub(super) fn await_better_copy(
+        &self,
+        primary: &ServerAnswer,
+        replica: &ServerAnswer,
+    ) -> Result<(), Wait> {
+        let is_emptied = primary.info.is_empty()
+            && replica.me().replica_of.as_ref() == Some(&primary.me().id)
+            && has_restarted_behind(primary, replica);
+        if !is_emptied || replica.source() == Some(primary.address) {
+            return Ok(());
+        }
+        let is_involved = |pod: &String| {
+            [primary, replica]
+                .iter()
+                .filter_map(|server| self.desired.server(Some(server.address)))
+                .any(|server| server.name == *pod)
+        };
+        self.desired
+            .disks
+            .iter()
+            .filter(|(pod, disk)| !is_involved(pod) && primary.me().has_any_of(&disk.slots))
+            .try_for_each(|(pod, _)| self.outwait(pod, Some(pod), None).map(drop))
     }
 
     pub(super) fn switch_over(&self, primary: &str, address: SocketAddr) -> Result<Proof, Wait> {

@@ -434,6 +434,14 @@ fn a_primary_that_is_replaced_in_a_script_syncs_in_full() {
 }
 
 #[test]
+fn a_primary_without_its_log_waits_for_the_disk_of_its_best_replica() {
+    assert_eq!(
+        live(Setup::random(2126).beside_pods(), false).violation,
+        None
+    );
+}
+
+#[test]
 fn a_server_that_took_over_behind_a_partition_is_replaced_by_its_siblings_disk() {
     assert_eq!(live(Setup::random(2085), false).violation, None);
 }
