@@ -84,13 +84,17 @@ pub struct MemberNodes {
     needed: BTreeSet<String>,
     /// The cluster is frozen, or the records may not show all members.
     are_in_doubt: bool,
+    /// Their number is even. They change one at a time, so the next map may need another node.
+    are_voters_changing: bool,
 }
 
 impl MemberNodes {
     #[must_use]
     pub fn of(report: &PlannerReport) -> Self {
+        let voters = report.leases.voters.len();
         let mut nodes = Self {
             are_in_doubt: !report.frozen.is_empty() || report.restructuring.is_some(),
+            are_voters_changing: voters > 0 && voters.is_multiple_of(2),
             ..Self::default()
         };
         for member in report.cells.iter().flat_map(|cell| &cell.map.members) {
@@ -181,6 +185,14 @@ impl<'a> Round<'a> {
         usable
             .map(|node| node.name)
             .filter(|node| self.demand.pod_nodes.contains(*node))
+    }
+
+    /// Whether a change of the selector could end an agent. Without any, cells cannot settle, so
+    /// waiting for them would never end.
+    fn may_have_agents(self) -> bool {
+        let is_working_agent_node =
+            |node: &NodeState<'_>| !node.is_lost && self.demand.agent_pod_nodes.contains(node.name);
+        self.demand.members.is_none() || self.nodes.iter().any(is_working_agent_node)
     }
 
     /// The nodes that can lose their label. A lost node keeps it: its agent may return, and a
@@ -321,7 +333,9 @@ impl AgentNodes {
 
     /// Lets the DaemonSet select the label once all labels are in place.
     fn allow_selector(&mut self, round: Round<'_>, plan: &mut LabelPlan) {
-        if plan.add.is_empty() && self.removed.is_empty() && !round.members.are_in_doubt {
+        let is_unsettled = round.members.are_in_doubt || round.members.are_voters_changing;
+        let may_end_needed_agent = is_unsettled && round.may_have_agents();
+        if plan.add.is_empty() && self.removed.is_empty() && !may_end_needed_agent {
             let since = *self.labelled_at.get_or_insert(round.now);
             plan.may_select = plan.is_due_or_schedule(round.now, since + SWITCH_DELAY);
         }

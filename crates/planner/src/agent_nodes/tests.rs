@@ -271,6 +271,21 @@ fn the_selector_waits_for_the_labels_and_the_labels_for_the_selector() {
 }
 
 #[test]
+fn the_switch_waits_for_unsettled_members_only_while_an_agent_could_end() {
+    for (are_in_doubt, are_voters_changing) in [(true, false), (false, true)] {
+        let mut world = World::new(20, 1, &[0]);
+        world.demand.is_label_selected = false;
+        world.run(10);
+        world.members().are_in_doubt = are_in_doubt;
+        world.members().are_voters_changing = are_voters_changing;
+        world.demand.agent_pod_nodes = set([19]);
+        assert!(!world.plan().may_select);
+        world.lost = set([19]);
+        assert!(world.plan().may_select);
+    }
+}
+
+#[test]
 fn labels_that_only_a_lagging_watch_shows_are_not_selected() {
     let mut world = World::new(5, 1, &[0]);
     world.run(10);
