@@ -428,7 +428,7 @@ impl Member {
             .provisional_owners
             .update(clock::now(), view.signed.map(), &view.findings);
         self.telemetry
-            .on_shared_tokens(self.provisional_owners.take_shared_tokens());
+            .on_refused_changes(self.provisional_owners.take_refused_changes());
         let snapshot = Arc::new(self.snapshot(&view, shown));
         self.prober.set_snapshot(&snapshot);
         self.shared.publish(snapshot);

@@ -38,7 +38,7 @@ pub(crate) struct Metrics {
     pub(crate) watchers: IntGauge,
     pub(crate) watchers_refused: IntCounter,
     pub(crate) keeping_failed: IntCounter,
-    pub(crate) shared_tokens: IntCounter,
+    pub(crate) refused_changes: IntCounter,
     watches_ended: IntCounterVec,
     joins: IntCounterVec,
     renewals: IntCounterVec,
@@ -323,9 +323,9 @@ impl Metrics {
                 "slotmesh_agent_map_keeping_failures_total",
                 "Failed attempts to save the map to disk.",
             )?,
-            shared_tokens: counter(
+            refused_changes: counter(
                 "slotmesh_agent_shared_tokens_total",
-                "Changes of provisional owners for which no higher token was left.",
+                "Changes of provisional owners that were left out because no higher token was left.",
             )?,
             map_epoch: gauge("slotmesh_agent_map_epoch", "Epoch of the current map.")?,
             map_applied: moment(

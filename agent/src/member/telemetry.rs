@@ -68,12 +68,12 @@ impl Telemetry {
         self.refusals = refusals;
     }
 
-    pub(super) fn on_shared_tokens(&self, count: u64) {
+    pub(super) fn on_refused_changes(&self, count: u64) {
         if count > 0 {
-            self.metrics.shared_tokens.inc_by(count);
+            self.metrics.refused_changes.inc_by(count);
             tracing::warn!(
                 next_step = "let the operator write maps: is it paused, or down?",
-                "no higher token is left, so a provisional owner shares one with the owner before"
+                "no higher token is left, so slots keep their owner until the next map"
             );
         }
     }

@@ -13,6 +13,7 @@
 //!
 //! Each change of owners uses up one of the few tokens below the next epoch. When they run low, an
 //! owner that returns no longer gets its slots back, so that the rest is left for further deaths.
+//! A change for which none is left waits for the next map.
 //!
 //! Agents that have seen different changes come to the same tokens by the rules of `agreement`.
 
@@ -130,7 +131,7 @@ pub struct ProvisionalOwners {
     /// The reports that the mesh has.
     reported: TokenReports,
     /// Changes of owners for which no higher token was left.
-    shared_tokens: u64,
+    refused_changes: u64,
     shown: Option<ShownMap>,
 }
 
@@ -169,19 +170,25 @@ impl ProvisionalOwners {
         if !findings.tokens.is_empty() {
             self.kept_out.extend(findings.tokens.kept_out(map));
         }
-        let mut has_changed = is_new;
+        let mut change = None;
         if is_new || late != self.late || self.kept_out.len() != kept_out {
             let replaced = with_kept_out(&mut self.successors, map, &late, &self.kept_out);
-            has_changed |= replaced != self.replaced;
-            (self.late, self.replaced) = (late, replaced);
+            change = (is_new || replaced != self.replaced).then_some(replaced);
+            self.late = late;
         }
-        let mut shown = match self.shown.take() {
-            Some(last) if !has_changed => last,
-            None if self.replaced.is_empty() => ShownMap {
-                map: map.clone(),
-                revision: 0,
-            },
-            last => self.next_shown(map, last.as_ref(), &findings.failed),
+        let has_changed = change.is_some();
+        let mut shown = match (self.shown.take(), change) {
+            (Some(last), None) => last,
+            (last, Some(replaced)) if last.is_some() || !replaced.is_empty() => {
+                self.next_shown(map, last.as_ref(), replaced, &findings.failed)
+            }
+            _ => {
+                self.replaced.clear();
+                ShownMap {
+                    map: map.clone(),
+                    revision: 0,
+                }
+            }
         };
         let has_news = findings.tokens != self.heard
             || self.kept_out.len() != kept_out
@@ -243,12 +250,13 @@ impl ProvisionalOwners {
         waiting.into_iter().filter(|at| *at <= latest).max()
     }
 
-    /// The map without the replaced owners. `last` is what readers saw until now, and may stem from
-    /// an earlier recorded map.
+    /// The map without the replaced owners, or `last` if a slot would get no higher token with its
+    /// new owner. `last` is what readers saw until now, and may stem from an earlier recorded map.
     fn next_shown(
         &mut self,
         recorded: &Map,
         last: Option<&ShownMap>,
+        replaced: BTreeSet<Uid>,
         failed: &BTreeSet<MemberId>,
     ) -> ShownMap {
         // Revisions and moves begin anew with each recorded map, but tokens never do.
@@ -256,14 +264,18 @@ impl ProvisionalOwners {
         let revision = last_of_epoch.map_or(0, |last| last.revision) + 1;
         let moved_from = last_of_epoch.map_or(recorded, |last| &last.map);
         let seen = last.map_or(recorded, |last| &last.map);
+        let gains = self.successors.owners(recorded, &replaced);
+        let first = self.successors.first_tokens(recorded, &replaced);
+        let next = with_gains(recorded, &replaced, &gains);
+        let mut next = with_provisional_tokens(recorded, seen, next, &first, self.changes + 1);
+        if let Some(last) = last_of_epoch.filter(|last| shares_a_token(&last.map, &next)) {
+            self.refused_changes += 1;
+            return last.clone();
+        }
         self.changes += 1;
         self.has_history |= last.is_some_and(|last| last.revision > 0);
-        let gains = self.successors.owners(recorded, &self.replaced);
-        let first = self.successors.first_tokens(recorded, &self.replaced);
-        let next = with_gains(recorded, &self.replaced, &gains);
-        let mut next = with_provisional_tokens(recorded, seen, next, &first, self.changes);
-        self.shared_tokens += u64::from(shares_a_token(moved_from, &next));
-        next.moves = moves(moved_from, &next, &self.replaced, failed);
+        next.moves = moves(moved_from, &next, &replaced, failed);
+        self.replaced = replaced;
         ShownMap {
             map: Arc::new(next),
             revision,
@@ -306,9 +318,9 @@ impl ProvisionalOwners {
         self.reported.clone_from(&self.reports);
     }
 
-    /// How often slots have changed their owner without a higher token, since the last call.
-    pub fn take_shared_tokens(&mut self) -> u64 {
-        std::mem::take(&mut self.shared_tokens)
+    /// How often a change of owners was left out for lack of a higher token, since the last call.
+    pub fn take_refused_changes(&mut self) -> u64 {
+        std::mem::take(&mut self.refused_changes)
     }
 
     /// The work of choosing owners since the last call, counted in hashes. A simulator charges it.

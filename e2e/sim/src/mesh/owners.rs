@@ -63,11 +63,11 @@ impl Simulation {
         })
     }
 
-    /// How often running agents have changed an owner without a higher token.
-    pub(super) fn shared_tokens(&self) -> u64 {
+    /// How often running agents have left out a change of owners for lack of a higher token.
+    pub(super) fn refused_changes(&self) -> u64 {
         self.nodes
             .iter()
-            .map(|node| node.snapshots.shared_tokens)
+            .map(|node| node.snapshots.refused_changes)
             .sum()
     }
 

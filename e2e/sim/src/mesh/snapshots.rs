@@ -30,7 +30,7 @@ pub(super) struct Snapshots {
     findings: Findings,
     /// The last maps that the agent has shown, each with the time since when.
     pub(super) shown: Vec<(Instant, Arc<Map>)>,
-    pub(super) shared_tokens: u64,
+    pub(super) refused_changes: u64,
 }
 
 impl Snapshots {
@@ -159,7 +159,7 @@ impl Simulation {
             .pace
             .taken(clock, clock + done.saturating_since(now), reported);
         let provisional = &mut snapshots.provisional;
-        snapshots.shared_tokens += provisional.take_shared_tokens();
+        snapshots.refused_changes += provisional.take_refused_changes();
         let (reports, due) = (provisional.reports(), provisional.due());
         provisional.mark_reported();
         if let Some(due) = due {

@@ -10,6 +10,7 @@ mod quiet;
 mod random;
 mod spreading;
 mod texts;
+mod tokens;
 mod without_operator;
 
 use std::time::Duration;

@@ -154,7 +154,7 @@ async fn round(
     Ok([
         cpu,
         gap.as_secs_f64(),
-        *shared.context("no count of shared tokens")?,
+        *shared.context("no count of changes without a token")?,
     ])
 }
 

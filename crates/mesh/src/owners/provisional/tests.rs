@@ -370,7 +370,7 @@ fn a_lost_zone_takes_few_changes_in_short_steps_however_slowly_it_is_found() {
                 break;
             }
         }
-        assert_eq!(agent.take_shared_tokens(), 0);
+        assert_eq!(agent.take_refused_changes(), 0);
         work
     });
     assert!(work[1] < work[0] * 5 / 4, "{work:?}");
@@ -425,7 +425,7 @@ fn an_owner_that_returns_too_often_waits_for_the_next_map_and_asks_for_it() {
     let flapping = map.members[1].uid;
     assert_eq!(seen[1].0, flapping);
     assert_ne!(seen.last().unwrap().0, flapping);
-    assert_eq!(owners.take_shared_tokens(), 0);
+    assert_eq!(owners.take_refused_changes(), 0);
 
     let shown = owners.follow(Instant::ZERO, &map, &[].into(), &nobody());
     let asked = outdated_tokens(&map, &shown.map, &owners.returned());
@@ -436,17 +436,16 @@ fn an_owner_that_returns_too_often_waits_for_the_next_map_and_asks_for_it() {
 }
 
 #[test]
-fn a_dead_owner_is_replaced_even_without_a_token_and_that_is_counted() {
+fn without_a_token_no_further_owner_is_named_until_the_next_map() {
     let (map, mut owners) = (map(7), ProvisionalOwners::default());
-    let deaths = [0, 1].repeat(15);
-    let seen = flap(&mut owners, &map, &deaths, 9000);
-    for (dead, (owner, _)) in deaths.iter().zip(seen.iter().step_by(2)) {
-        assert_ne!(*owner, map.members[*dead].uid);
+    let seen = flap(&mut owners, &map, &[0, 1].repeat(15), 9000);
+    for pair in seen.windows(2) {
+        assert!(pair[0] == pair[1] || pair[0].1 < pair[1].1, "{seen:?}");
     }
-    let shared = seen
-        .windows(2)
-        .filter(|pair| pair[0].0 != pair[1].0 && pair[0].1 == pair[1].1);
-    let shared = shared.count() as u64;
-    assert!(shared > 0);
-    assert_eq!(owners.take_shared_tokens(), shared);
+    assert_eq!(seen.last().unwrap().1, 7 + PROVISIONAL_TOKENS);
+    assert!(owners.take_refused_changes() > 0);
+
+    let next = self::map(23);
+    let seen = flap(&mut owners, &next, &[1], 9000);
+    assert_eq!(seen, [(map.members[0].uid, 24), (map.members[1].uid, 25)]);
 }

@@ -112,13 +112,13 @@ impl Promise {
                 expect(moved == 0, || format!("{moved} slots moved"))
             }
             Self::LiveOwners(limit) => {
-                let (after, shared) = (outcome.live_owners_after, simulation.shared_tokens());
+                let (after, refused) = (outcome.live_owners_after, simulation.refused_changes());
                 expect(
-                    after.is_some_and(|after| after <= limit) && shared == 0,
+                    after.is_some_and(|after| after <= limit) && refused == 0,
                     || {
                         let after =
                             after.map_or("never".to_owned(), |after| format!("after {after:?}"));
-                        format!("{after}, with {shared} shared tokens")
+                        format!("{after}, and {refused} changes had no token")
                     },
                 )
             }
