@@ -395,6 +395,7 @@ components:
         zone: {type: string}
         capacity: {type: integer}
         slots: {$ref: "#/components/schemas/Slots"}
+        vanishedSlots: {$ref: "#/components/schemas/Slots"}
         unhealthy: {type: boolean}
         draining: {type: boolean, description: "It terminates or is drained, and still has slots."}
         idle: {type: boolean, description: "It terminates, nobody uses its slots, and no other pod can take them."}

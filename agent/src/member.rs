@@ -36,7 +36,7 @@ use crate::probe::Prober;
 use crate::renewal::Renewal;
 use crate::rotation::TrustFollower;
 use crate::shared::Shared;
-use crate::snapshot::{Degraded, Departures, MapFreshness, Snapshot};
+use crate::snapshot::{Degraded, Departures, MapFreshness, Snapshot, Vanished};
 use telemetry::Telemetry;
 
 /// Interval at which the member publishes its state and updates the metrics, even without events.
@@ -115,7 +115,18 @@ impl View {
             let probe = self.findings.states.get(&owner.uid).copied();
             is_dead(is_gone, probe) || probe == Some(ProbeState::Silent)
         });
-        lost.map(|(_, owner)| owner.uid).collect()
+        lost.map(|(_, owner)| owner.uid)
+            .chain(self.findings.vanished.iter().copied())
+            .collect()
+    }
+
+    fn silent_owners(&self) -> BTreeSet<Uid> {
+        self.findings
+            .states
+            .iter()
+            .filter(|(_, state)| **state == ProbeState::Silent)
+            .map(|(owner, _)| *owner)
+            .collect()
     }
 }
 
@@ -257,6 +268,7 @@ impl Member {
             match event {
                 Event::Evicted { epoch } => evicted = Some(Change::Evicted { epoch }),
                 Event::BeatLate { uid } => self.prober.on_late_beat(uid),
+                Event::OwnersExist { owners } => self.prober.on_owners_exist(owners),
                 Event::JoinAddress { address } => self.mesh_port.set_leader(address),
                 _ => {}
             }
@@ -506,6 +518,12 @@ impl Member {
             degraded: view.degraded.clone(),
             lossy_places: self.lossy_places.clone(),
             lost_owners: view.lost_owners(),
+            silent_owners: view.silent_owners(),
+            vanished: Vanished::after(
+                previous.as_deref(),
+                view.signed.map(),
+                &view.findings.vanished,
+            ),
             departed: VecDeque::new(),
         };
         if let Some(previous) = previous {

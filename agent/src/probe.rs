@@ -6,6 +6,7 @@
 //!   a request ──▶ an attempt at once ──▶ refused ──┘
 //! ```
 
+mod absences;
 mod attempt;
 mod records;
 mod requests;
@@ -32,6 +33,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::config::Config;
 use crate::shared::Shared;
 use crate::snapshot::Snapshot;
+use absences::{Absences, CellHealth};
 use attempt::AttemptResult;
 use records::Records;
 use stalls::Stalls;
@@ -50,26 +52,40 @@ pub(crate) struct Prober {
     mesh: Handle<MemberMachine>,
     shared: Shared,
     snapshots: watch::Sender<Option<Arc<Snapshot>>>,
+    hints: mpsc::Sender<Hint>,
     _requests: AbortOnDropHandle<()>,
+}
+
+/// What the prober learns about owners outside its rounds.
+#[derive(Debug, PartialEq, Eq)]
+enum Hint {
+    /// A probe on request was refused.
+    Refuses(Uid),
+    /// The operator confirms these pods.
+    Exist(Vec<Uid>),
 }
 
 impl Prober {
     pub(crate) fn start(config: &Config, mesh: Handle<MemberMachine>, shared: Shared) -> Self {
         let (snapshots, receiver) = watch::channel(None);
-        let (refused, refusals) = mpsc::channel(limits::LOAD_OWNERS_MAX);
+        let (hints, hinted) = mpsc::channel(limits::LOAD_OWNERS_MAX);
         let stalls = Stalls::new((!config.valkey).then_some(config.http_port));
+        // Valkey servers know each other by their IDs, and their clients do not read the map.
+        let finds_absences = !config.valkey;
         tokio::spawn(run(
             mesh.clone(),
             shared.clone(),
             receiver,
-            refusals,
+            hinted,
             stalls,
+            finds_absences,
         ));
-        let requests = tokio::spawn(requests::serve(shared.clone(), refused));
+        let requests = tokio::spawn(requests::serve(shared.clone(), hints.clone()));
         Self {
             mesh,
             shared,
             snapshots,
+            hints,
             _requests: AbortOnDropHandle::new(requests),
         }
     }
@@ -92,6 +108,12 @@ impl Prober {
             let here = here.flat_map(|me| &me.owners);
             self.shared.probe_requests.add(here.map(|owner| owner.uid));
         }
+    }
+
+    /// The operator confirms these pods.
+    pub(crate) fn on_owners_exist(&self, owners: Vec<Uid>) {
+        // If the queue is full, the next confirmation comes in a second.
+        let _ = self.hints.try_send(Hint::Exist(owners));
     }
 
     /// The beat of that member is late.
@@ -119,7 +141,7 @@ async fn probe_late_member(mesh: Handle<MemberMachine>, snapshot: Arc<Snapshot>,
     if join_all(attempts)
         .await
         .iter()
-        .all(|outcome| *outcome == AttemptResult::Nothing)
+        .all(|outcome| outcome.is_silence())
     {
         // If the driver has ended, the result is not needed.
         let _ = mesh.input(Input::OwnersSilent { uid }).await;
@@ -130,10 +152,12 @@ async fn run(
     mesh: Handle<MemberMachine>,
     shared: Shared,
     mut snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
-    mut refusals: mpsc::Receiver<Uid>,
+    mut hints: mpsc::Receiver<Hint>,
     mut stalls: Stalls,
+    finds_absences: bool,
 ) {
     let mut records = Records::default();
+    let mut absences = Absences::default();
     let mut reported: Vec<ProbeResult> = Vec::new();
     let mut next_round = Instant::now();
     let mut next_check = next_round;
@@ -141,7 +165,10 @@ async fn run(
     loop {
         tokio::select! {
             changed = snapshots.changed() => if changed.is_err() { return },
-            Some(owner) = refusals.recv() => records.note_refusal(owner),
+            Some(hint) = hints.recv() => match hint {
+                Hint::Refuses(owner) => records.note_refusal(owner),
+                Hint::Exist(owners) => absences.confirm(Instant::now(), &owners),
+            },
             () = stalls.changed.notified() => {}
             () = tokio::time::sleep_until(next_check) => {}
         }
@@ -153,11 +180,18 @@ async fn run(
         stalls.follow(snapshot.signed.map(), &all);
         // Without a result from any indirect prober, a pod counts as dead.
         all.retain(|target| !stalls.is_stalled(target));
+        let cell = CellHealth {
+            owners: snapshot.map.owners().count(),
+            lost: snapshot.lost_owners.len(),
+            silent: &snapshot.silent_owners,
+        };
+        absences.follow(Instant::now(), &all, &cell);
         let is_due = Instant::now() >= next_round;
         let is_awaited = |target: &Target| target.waits && !records.answers(target.owner);
         let now: Vec<&Target> = all
             .iter()
             .filter(|target| is_due || !known.contains(&target.owner) || is_awaited(target))
+            .filter(|target| !absences.has_vanished(Instant::now(), target.owner))
             .collect();
         known = all.iter().map(|target| target.owner).collect();
         if let Some(probe) = &probe {
@@ -165,10 +199,14 @@ async fn run(
                 next_round = Instant::now() + Duration::from_millis(probe.period_ms.into());
             }
             let attempts = now
-                .into_iter()
+                .iter()
                 .map(|target| attempt(target, probe, records.answers(target.owner)));
             let outcomes = join_all(attempts).await;
-            records.note(outcomes, probe.failure_threshold);
+            records.note(outcomes.clone(), probe.failure_threshold);
+            for (target, (owner, outcome)) in now.into_iter().zip(outcomes) {
+                let is_absent = outcome == AttemptResult::Absent && records.has_failed(owner);
+                absences.note(Instant::now(), target, finds_absences && is_absent);
+            }
         } else {
             next_round = Instant::now() + Duration::from_secs(1);
         }
@@ -186,6 +224,7 @@ async fn run(
             next_round
         };
         let mut results = records.results(&all);
+        results.extend(absences.results(Instant::now()));
         results.extend(shared.servers.findings(snapshot.signed.map()));
         if results != reported {
             reported.clone_from(&results);

@@ -72,6 +72,7 @@ impl SharedState {
             Arc::ptr_eq(&before.map, &snapshot.map)
                 && before.freshness == snapshot.freshness
                 && before.lost_owners == snapshot.lost_owners
+                && before.vanished == snapshot.vanished
         });
         if !is_same {
             self.change_table(|table| {

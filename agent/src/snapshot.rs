@@ -1,6 +1,7 @@
 //! The agent's state, published for readers, so that look-ups never wait for the mesh.
 
 mod departures;
+mod vanished;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use slotmesh_mesh::packet_loss::LossyPlace;
 use slotmesh_mesh::statement::Edge;
 
 pub(crate) use departures::Departures;
+pub(crate) use vanished::Vanished;
 
 /// (era, epoch, revision) of a map.
 pub(crate) type Version = (u32, Epoch, u32);
@@ -36,6 +38,9 @@ pub(crate) struct Snapshot {
     pub(crate) lossy_places: Vec<LossyPlace>,
     /// Owners that do not answer, or whose node is gone.
     pub(crate) lost_owners: BTreeSet<Uid>,
+    /// Those among them that have stopped answering without a refusal.
+    pub(crate) silent_owners: BTreeSet<Uid>,
+    pub(crate) vanished: Vanished,
     pub(crate) departed: VecDeque<Departed>,
 }
 
@@ -114,6 +119,8 @@ impl Snapshot {
             degraded: Degraded::default(),
             lossy_places: Vec::new(),
             lost_owners: BTreeSet::new(),
+            silent_owners: BTreeSet::new(),
+            vanished: Vanished::default(),
             departed: VecDeque::new(),
         }
     }
@@ -121,12 +128,12 @@ impl Snapshot {
     /// (era, epoch, revision) of the map: the larger is newer.
     pub(crate) fn version(&self) -> Version {
         let (era, epoch) = self.map.version();
-        (era, epoch, self.revision)
+        (era, epoch, self.revision + self.vanished.changes)
     }
 
-    /// Whether the map has provisional owners or their tokens.
+    /// Whether readers see other owners or tokens than the operator has recorded.
     pub(crate) fn is_provisional(&self) -> bool {
-        !Arc::ptr_eq(&self.map, self.signed.map())
+        !Arc::ptr_eq(&self.map, self.signed.map()) || self.vanished.changes > 0
     }
 
     /// How agents probe the pods that own slots, if they do.

@@ -154,6 +154,7 @@ fn frames() -> Vec<Frame> {
         },
         Frame::LoadAndMemory(load.clone(), Vec::new(), vec![(uid(0), Default::default())]),
         Frame::LoadAndServers(load, vec![(uid(0), server)]),
+        Frame::OwnersExist(vec![uid(0)]),
         Frame::TrustRequest,
         Frame::Trust(Some(TrustDigest::of(&[b"ca"], &[]))),
     ]

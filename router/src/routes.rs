@@ -62,7 +62,7 @@ impl Routes {
         let upstreams = table.pods.iter().map(|pod| {
             let upstream = known.remove(&(&pod.uid, pod.address)).cloned();
             let upstream = upstream.unwrap_or_else(|| Arc::new(Upstream::new(pod, &self.pool)));
-            upstream.set_unhealthy(pod.unhealthy);
+            upstream.follow(pod);
             upstream
         });
         let upstreams = upstreams.collect();

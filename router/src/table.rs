@@ -36,6 +36,8 @@ pub struct Pod {
     pub address: SocketAddr,
     pub node: String,
     pub unhealthy: bool,
+    /// Another pod may have its address by now.
+    pub has_vanished: bool,
     /// It terminates or is drained, and keeps only slots that are in use.
     pub draining: bool,
     pub capacity: u16,
@@ -110,6 +112,7 @@ impl Table {
                     address: owner.address,
                     node: owner.node.clone(),
                     unhealthy: owner.unhealthy,
+                    has_vanished: !owner.vanished_slots.is_empty(),
                     draining: owner.draining,
                     capacity: owner.capacity,
                     slots: SlotSet::empty(),
@@ -120,7 +123,7 @@ impl Table {
                     Some(known) => *known = pod,
                     None => table.pods.push(pod),
                 }
-                for (token, slots) in tokens.group(&owner.slots) {
+                for (token, slots) in tokens.group(&owner.slots.union(&owner.vanished_slots)) {
                     let (era, epoch) = map.version();
                     claims.push((Precedence { era, token, epoch }, slots, index, cell));
                 }

@@ -75,6 +75,8 @@ struct State {
     is_unblocking: bool,
     multiplexed: Vec<Http2>,
     unhealthy_since: Option<Instant>,
+    /// See [`Pod::has_vanished`].
+    has_vanished: bool,
     /// See [`Upstream::expect_successor`]. A connection that succeeds clears it.
     crashed_at: Option<Instant>,
     /// When a connection may be tried again, and why the last one failed.
@@ -117,9 +119,15 @@ impl Upstream {
         self.tasks.0.is_cancelled() || self.state.lock().unhealthy_since.is_some()
     }
 
-    pub fn set_unhealthy(&self, unhealthy: bool) {
-        let since = &mut self.state.lock().unhealthy_since;
-        *since = unhealthy.then(|| since.unwrap_or_else(Instant::now));
+    /// Takes the pod's health from a new table.
+    pub fn follow(&self, pod: &Pod) {
+        if pod.has_vanished {
+            self.forget_connections();
+        }
+        let mut state = self.state.lock();
+        let since = state.unhealthy_since.unwrap_or_else(Instant::now);
+        state.unhealthy_since = pod.unhealthy.then_some(since);
+        state.has_vanished = pod.has_vanished;
     }
 
     /// Withholds requests from a pod that has refused a connection, as from an unhealthy one. It
@@ -328,6 +336,8 @@ impl Upstream {
         let mut state = self.state.lock();
         state.unreachable = failure.map(|kind| (Instant::now() + RECONNECT_PAUSE, kind));
         state.crashed_at.take_if(|_| failure.is_none());
+        // The address may have vanished while the kernel repeated the first packet.
+        state.check_address()?;
         stream.map(PodSocket::new)
     }
 }
@@ -336,10 +346,22 @@ impl State {
     /// A frozen pod accepts connections, and a POST that went there cannot be repeated.
     fn awaits_successor(&self, now: Instant) -> bool {
         let is_recent = |since: Instant| now < since + SUCCESSOR_WAIT;
-        self.unhealthy_since.is_some_and(is_recent) || self.crashed_at.is_some_and(is_recent)
+        self.has_vanished
+            || self.unhealthy_since.is_some_and(is_recent)
+            || self.crashed_at.is_some_and(is_recent)
+    }
+
+    fn check_address(&self) -> io::Result<()> {
+        if self.has_vanished {
+            return Err(io::Error::other(
+                "its address has vanished, and no operator confirms the pod",
+            ));
+        }
+        Ok(())
     }
 
     fn take_turn(&mut self, now: Instant) -> io::Result<()> {
+        self.check_address()?;
         if self.awaits_successor(now) {
             return Err(io::Error::other("it is unhealthy"));
         }

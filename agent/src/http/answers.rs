@@ -189,7 +189,7 @@ impl OwnedBody {
         Ok(Self {
             owner: OwnerBody::of(member, owner),
             held: token_entries(map, &slots),
-            moves: MoveEntry::of(map, &slots),
+            moves: MoveEntry::of(snapshot, &slots),
             replicas: ReplicaBody::all_of(table.own(), owner.uid),
             replica_of: PrimaryBody::of(table.own(), owner.uid),
             leases: None,

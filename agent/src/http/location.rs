@@ -103,6 +103,16 @@ fn why_unserved(map: &CellMap, claim: &Claim, slot: Slot) -> String {
     if let Some(disk) = map.disks.iter().find(|disk| disk.slots.contains(slot)) {
         return format!(": it waits for pod {} to return with its data", disk.name);
     }
+    if let Some(owner) = map
+        .owners
+        .iter()
+        .find(|owner| owner.vanished_slots.contains(slot))
+    {
+        return format!(
+            ": the address of pod {} has vanished, and no operator confirms it",
+            owner.name
+        );
+    }
     let cause = if claim.in_transit {
         ": the cell that it was given to has not taken it yet"
     } else if map.owners.is_empty() {

@@ -147,6 +147,7 @@ impl Telemetry {
             // Only operators get these events.
             Event::Converged(_) | Event::VerdictAwaited { .. } => {}
             Event::OwnersJudged { by } => tracing::debug!(%by, "probe results for owners received"),
+            Event::OwnersExist { owners } => tracing::debug!(?owners, "absent owners confirmed"),
             Event::NewerMapSeen { version } => tracing::debug!(?version, "newer map seen"),
             Event::JoinAddress { address } => {
                 tracing::debug!(%address, "join address of the leading operator");

@@ -44,6 +44,14 @@ pub(super) enum AttemptResult {
     Busy,
     /// No answer in time.
     Nothing,
+    /// Not even a kernel responds at its address.
+    Absent,
+}
+
+impl AttemptResult {
+    pub(super) fn is_silence(self) -> bool {
+        matches!(self, Self::Nothing | Self::Absent)
+    }
 }
 
 /// Like [`attempt`], but repeats it if this agent was too late to see a response.
@@ -55,7 +63,7 @@ pub(super) async fn on_time(
     for _ in 0..LATE_RETRIES {
         let began = Instant::now();
         let outcome = attempt(owner, http, timeout).await;
-        if outcome != AttemptResult::Nothing || began.elapsed() < timeout + LATE {
+        if !outcome.is_silence() || began.elapsed() < timeout + LATE {
             return outcome;
         }
     }
@@ -69,24 +77,23 @@ pub(super) async fn attempt(
     timeout: Duration,
 ) -> AttemptResult {
     let address = probed_address(owner, http);
+    let mut has_connected = false;
     let probed = async {
         let Some(http) = http else {
             return knock(address).await.map(|()| true);
         };
         let mut stream = connect(address).await?;
+        has_connected = true;
         let is_healthy = ask(&mut stream, address, &http.path).await?;
         tokio::spawn(tokio::time::timeout(timeout, read_to_end(stream)));
         Ok(is_healthy)
     };
     let mut address_answers = false;
     let ask_kernel = async {
-        // An HTTP probe is the user's choice to take a slow pod for an unhealthy one.
-        if http.is_none() {
-            tokio::time::sleep(timeout / 2).await;
-            let connected = tcp_probe::connect(SocketAddr::new(owner.ip(), DISCARD_PORT)).await;
-            let failure = connected.err().map(|error| error.kind());
-            address_answers = matches!(failure, None | Some(io::ErrorKind::ConnectionRefused));
-        }
+        tokio::time::sleep(timeout / 2).await;
+        let connected = tcp_probe::connect(SocketAddr::new(owner.ip(), DISCARD_PORT)).await;
+        let failure = connected.err().map(|error| error.kind());
+        address_answers = matches!(failure, None | Some(io::ErrorKind::ConnectionRefused));
         std::future::pending::<Infallible>().await
     };
     let outcome = tokio::select! {
@@ -102,9 +109,21 @@ pub(super) async fn attempt(
         Ok(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
             AttemptResult::Rejected
         }
-        Err(_) if address_answers => AttemptResult::Busy,
-        _ => AttemptResult::Nothing,
+        // An HTTP probe is the user's choice to take a slow pod for an unhealthy one.
+        Err(_) if address_answers && http.is_none() => AttemptResult::Busy,
+        _ if address_answers || has_connected => AttemptResult::Nothing,
+        Ok(Err(error)) if !has_no_route(&error) => AttemptResult::Nothing,
+        _ => AttemptResult::Absent,
     }
+}
+
+/// Calico covers a node's unused addresses with a blackhole route, which fails with EINVAL.
+fn has_no_route(error: &io::Error) -> bool {
+    use io::ErrorKind::{HostUnreachable, InvalidInput, NetworkUnreachable};
+    matches!(
+        error.kind(),
+        HostUnreachable | NetworkUnreachable | InvalidInput
+    )
 }
 
 /// Whether no process uses the probed port of an owner on this node.

@@ -53,7 +53,10 @@ impl Records {
                 }
                 // `refuses` stays set: once the pod is deleted, its address is silent instead of
                 // refusing.
-                AttemptResult::Nothing | AttemptResult::Rejected | AttemptResult::Busy => {
+                AttemptResult::Nothing
+                | AttemptResult::Absent
+                | AttemptResult::Rejected
+                | AttemptResult::Busy => {
                     record.missed = record.missed.saturating_add(1);
                     record.silent |= record.missed >= threshold;
                 }
@@ -129,6 +132,14 @@ impl Records {
             ProbeState::Silent
         };
         (!self.answers(owner)).then_some(state)
+    }
+
+    /// Whether this agent has once reached the owner's address, and now reports the owner as
+    /// failed.
+    pub(super) fn has_failed(&self, owner: Uid) -> bool {
+        self.0
+            .get(&owner)
+            .is_some_and(|record| record.refuses || record.heard && record.silent)
     }
 
     /// Whether the owner answered the last probe.

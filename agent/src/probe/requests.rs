@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use slotmesh_map::identity::Uid;
 use slotmesh_map::map::{Owner, OwnerProbe};
 use slotmesh_mesh::owners::probed_owners;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use super::Hint;
 use super::attempt::is_refused;
 use crate::shared::Shared;
 
@@ -20,7 +20,7 @@ use crate::shared::Shared;
 const PAUSE: Duration = Duration::from_millis(15);
 
 /// Sends each requested owner that refuses connections to `refused`.
-pub(super) async fn serve(shared: Shared, refused: mpsc::Sender<Uid>) {
+pub(super) async fn serve(shared: Shared, refused: mpsc::Sender<Hint>) {
     loop {
         let requested = shared.probe_requests.take().await;
         let Some(snapshot) = shared.snapshot() else {
@@ -37,12 +37,12 @@ pub(super) async fn serve(shared: Shared, refused: mpsc::Sender<Uid>) {
 }
 
 /// Tries twice, because the kernel closes the connections of a dying process before its port.
-async fn check(owner: &Owner, probe: &OwnerProbe, refused: &mpsc::Sender<Uid>) {
+async fn check(owner: &Owner, probe: &OwnerProbe, refused: &mpsc::Sender<Hint>) {
     for _ in 0..2 {
         let has_ended = is_refused(owner.address, probe.http.as_ref()).await;
         if has_ended {
             // If the prober has ended, the result is not needed.
-            let _ = refused.send(owner.uid).await;
+            let _ = refused.send(Hint::Refuses(owner.uid)).await;
         }
         sleep(PAUSE).await;
         if has_ended {
@@ -53,6 +53,7 @@ async fn check(owner: &Owner, probe: &OwnerProbe, refused: &mpsc::Sender<Uid>) {
 
 #[cfg(test)]
 mod tests {
+    use slotmesh_map::identity::Uid;
     use slotmesh_map::map::{OwnerSettings, Ownership, Tokens, WIRE_VERSION};
     use tokio::net::TcpSocket;
 
@@ -99,9 +100,9 @@ mod tests {
         tokio::spawn(serve(shared.clone(), refused));
 
         shared.probe_requests.add([pod(0), pod(2), pod(3)]);
-        assert_eq!(refusals.recv().await, Some(pod(2)));
+        assert_eq!(refusals.recv().await, Some(Hint::Refuses(pod(2))));
         shared.probe_requests.add([pod(1)]);
-        assert_eq!(refusals.recv().await, Some(pod(1)));
+        assert_eq!(refusals.recv().await, Some(Hint::Refuses(pod(1))));
         assert!(refusals.is_empty());
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct CellMap {
         skip_serializing_if = "Option::is_none"
     )]
     pub(crate) confirmed_at: Option<Instant>,
-    /// A provisional owner replaces a dead one that the operator has not replaced yet.
+    /// Agents have replaced or hidden an owner that the operator has not replaced yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) provisional: bool,
     pub(crate) members: Vec<Member>,
@@ -86,6 +86,14 @@ pub(crate) struct Owner {
     pub(crate) capacity: u16,
     #[serde(with = "text")]
     pub(crate) slots: SlotSet,
+    /// The slots that it would have if its address had not vanished.
+    #[serde(
+        rename = "vanishedSlots",
+        with = "text",
+        default,
+        skip_serializing_if = "SlotSet::is_empty"
+    )]
+    pub(crate) vanished_slots: SlotSet,
     /// The owner fails its probes, or its node is gone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) unhealthy: bool,
@@ -198,13 +206,14 @@ impl CellMap {
             zone: member.zone.clone(),
             capacity: owner.capacity,
             slots: owner.slots.clone(),
+            vanished_slots: SlotSet::empty(),
             unhealthy: snapshot.lost_owners.contains(&owner.uid),
             draining: owner.is_draining(),
             idle: map.idle_owners.binary_search(&owner.uid).is_ok(),
             cell: None,
             provisional: Some(owner.slots.difference(&recorded.slots)),
         });
-        Self {
+        let mut cell_map = Self {
             cluster: map.cluster,
             cell: map.cell.clone(),
             era: map.era,
@@ -222,10 +231,28 @@ impl CellMap {
             },
             directory: map.directory.iter().map(other).collect(),
             transfers: map.transfers.iter().map(transfer).collect(),
-            moves: MoveEntry::of(map, &map.owned()),
+            moves: MoveEntry::of(snapshot, &map.owned()),
             replicas: map.replicas.iter().map(replica).collect(),
             disks: map.disks.iter().map(disk).collect(),
             folders: map.folders.clone(),
+        };
+        for uid in &snapshot.vanished.owners {
+            cell_map.hide(*uid, &map.outgoing());
+        }
+        cell_map
+    }
+
+    /// Shows a vanished owner without slots, so that every client avoids its address, whether it
+    /// knows of that field or not. Slots that are `outgoing` may have another owner already.
+    fn hide(&mut self, uid: Uid, outgoing: &SlotSet) {
+        let Some(owner) = self.owners.iter_mut().find(|owner| owner.uid == uid) else {
+            return;
+        };
+        let owner = Arc::make_mut(owner);
+        let slots = std::mem::take(&mut owner.slots);
+        owner.vanished_slots = slots.difference(outgoing);
+        for member in &mut self.members {
+            member.slots.remove(&slots);
         }
     }
 
@@ -295,16 +322,20 @@ pub(crate) fn token_entries(map: &Map, slots: &SlotSet) -> Vec<TokenEntry> {
 impl MoveEntry {
     /// The moves of owned slots. What the map says of a slot in transfer is meant for its next
     /// owner.
-    pub(crate) fn of(map: &Map, slots: &SlotSet) -> Vec<Self> {
+    pub(crate) fn of(snapshot: &Snapshot, slots: &SlotSet) -> Vec<Self> {
+        let (map, vanished) = (&snapshot.map, &snapshot.vanished.owners);
         let moves = map.moves_within(&slots.difference(&map.outgoing()));
         let of = |moved: map::Move| Self {
             slots: moved.slots,
             reason: Reason::Known(moved.reason),
-            previous_owner: moved.previous_owner.map(|owner| PreviousOwner {
-                name: owner.name,
-                uid: owner.uid,
-                address: owner.address,
-            }),
+            previous_owner: moved
+                .previous_owner
+                .filter(|owner| !vanished.contains(&owner.uid))
+                .map(|owner| PreviousOwner {
+                    name: owner.name,
+                    uid: owner.uid,
+                    address: owner.address,
+                }),
         };
         moves.into_iter().map(of).collect()
     }

@@ -16,7 +16,7 @@ use slotmesh_mesh::packet_loss::{LossyPlace, Place};
 use crate::http::{self, Limits};
 use crate::metrics::Metrics;
 use crate::shared::Shared;
-use crate::snapshot::{Degraded, Departed, MapFreshness, Snapshot};
+use crate::snapshot::{Degraded, Departed, MapFreshness, Snapshot, Vanished};
 
 pub(crate) const CLUSTER: Uid = Uid::from_bytes([9; 16]);
 
@@ -104,6 +104,8 @@ pub(crate) fn at_epoch(epoch: u64) -> Snapshot {
             lost_per_mille: 20,
         }],
         lost_owners: BTreeSet::new(),
+        silent_owners: BTreeSet::new(),
+        vanished: Vanished::default(),
         departed: VecDeque::from([departed]),
     }
 }

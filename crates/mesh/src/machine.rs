@@ -340,6 +340,11 @@ pub enum Event {
         /// The member.
         by: MemberId,
     },
+    /// The operator confirms pods that this member has reported as absent.
+    OwnersExist {
+        /// Their UIDs.
+        owners: Vec<Uid>,
+    },
 }
 
 /// A state machine that a driver runs.

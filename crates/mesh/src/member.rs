@@ -42,7 +42,7 @@ use crate::graph::Graph;
 use crate::load::LoadReport;
 use crate::machine::{ConnectionId, Event, Input, Machine, Output};
 use crate::owners::provisional::{Findings, HeardTokens};
-use crate::owners::{may_grow, probe_states};
+use crate::owners::{may_grow, probe_states, vanished_owners};
 use crate::pace::alone_after;
 use crate::statement::{Budget, Edge as Link, StatementStore};
 use crate::time::Instant;
@@ -409,6 +409,7 @@ impl MemberMachine {
         Findings {
             failed: failed.clone(),
             states: probe_states(map, &self.statements, failed),
+            vanished: vanished_owners(map, &self.statements),
             verdict_may_grow: may_grow(&self.statements, failed),
             tokens: HeardTokens::of(map, &self.statements),
             lacks_map: self.statements.iter().any(|said| said.epoch > map.epoch),

@@ -8,6 +8,7 @@
 
 mod awaited;
 mod claims;
+mod confirmations;
 mod join_address;
 mod loads;
 mod probing;
@@ -89,6 +90,8 @@ pub struct OperatorMachine {
     /// Members whose death the mesh cannot prove, and which the operator probes itself.
     unproven: Unproven,
     awaited: Awaited,
+    /// Members with absent pods that the operator confirms.
+    confirming: BTreeSet<Uid>,
     loads: loads::LoadPolls,
     rotation: rotation::Rotation,
     lossy_places: LossyPlaces,
@@ -164,6 +167,7 @@ impl OperatorMachine {
             dials: Dials::default(),
             edges: Edges::with_grace(limits::OPERATOR_EDGE_GRACE),
             unproven: Unproven::default(),
+            confirming: BTreeSet::new(),
             loads: loads::LoadPolls::default(),
             rotation: rotation::Rotation::default(),
             lossy_places: LossyPlaces::default(),
@@ -419,6 +423,7 @@ impl OperatorMachine {
                 .iter()
                 .flat_map(RollCall::awaited),
         );
+        let asked = asked.chain(self.confirming.iter().copied());
         let asked = asked.chain(self.voters().map(|voter| voter.uid));
         let asked = asked.chain(self.unproven.asked(now).map(|(id, _)| id.uid));
         for uid in self.unproven.members().chain(asked) {
@@ -573,6 +578,7 @@ impl OperatorMachine {
                 },
             ),
             Ok(Frame::TrustRequest) => self.refuse("TrustNotAsked"),
+            Ok(Frame::OwnersExist(_)) => self.refuse("OwnersExistForTheOperator"),
             Ok(Frame::Trust(digest)) => self.on_trust(uid, digest),
             Ok(Frame::LeaseRequest(_) | Frame::LeaseAnswer { .. } | Frame::LeaseReturn { .. }) => {
                 self.refuse("LeaseForTheOperator")

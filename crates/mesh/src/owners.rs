@@ -10,6 +10,7 @@
 //! too. So a few members, its indirect probers, probe the pods on that node, and the pods that
 //! answer keep their slots.
 
+mod absence;
 mod copies;
 mod first_successors;
 mod health;
@@ -28,6 +29,7 @@ use slotmesh_map::slot::SlotSet;
 use crate::limits;
 use crate::statement::{StatementStore, Tag};
 
+pub use absence::{absent_owners, vanished_owners};
 pub use copies::CopyReports;
 pub use first_successors::{
     FIRST_TOKENS, Succession, first_successors, has_first_successors, is_single_death,
@@ -110,6 +112,12 @@ pub enum ProbeResult {
     /// A Valkey server on this agent's node lives, and a client's script or pause blocks it. That
     /// may fail its readiness probe.
     Blocked(Uid),
+    /// Nothing responds at the address of an owner on this agent's node, so the pod may be deleted.
+    /// The operator is asked to confirm it.
+    Absent(Uid),
+    /// The owner has been absent for some time, and no operator confirms it. Whatever responds at
+    /// its address from now on may be another pod.
+    Vanished(Uid),
 }
 
 impl ProbeResult {
@@ -127,6 +135,8 @@ impl ProbeResult {
             Self::CannotMigrate(uid) => (uid, 8),
             Self::Blocked(uid) => (uid, 9),
             Self::MaySave(uid) => (uid, 10),
+            Self::Absent(uid) => (uid, 11),
+            Self::Vanished(uid) => (uid, 12),
             Self::OutdatedToken(uid, token) => (uid, 256 + token % (1 << 32)),
             Self::Synced {
                 replica,

@@ -27,7 +27,9 @@ use thiserror::Error;
 use crate::convergence::Counts;
 use crate::lease::Request;
 use crate::lease::voter::Answer;
-use crate::limits::{self, LOAD_OWNERS_MAX, STATEMENTS_PER_FRAME_MAX, SUMMARY_ENTRIES_MAX};
+use crate::limits::{
+    self, LOAD_OWNERS_MAX, STATEMENTS_PER_FRAME_MAX, SUMMARY_ENTRIES_MAX, TAGS_MAX,
+};
 use crate::load::LoadReport;
 use crate::server_reports::{ServerMemory, ServerReport};
 use crate::statement::{SignerTag, Statement, SummaryEntry};
@@ -313,6 +315,9 @@ pub enum Frame {
         #[serde(deserialize_with = "bounded::list::<_, _, LOAD_OWNERS_MAX>")]
         Vec<(Uid, ServerMemory)>,
     ),
+    /// These pods exist at their addresses. The operator sends it only to a member that has
+    /// reported them as absent, so it needs no wire version.
+    OwnersExist(#[serde(deserialize_with = "bounded::list::<_, _, TAGS_MAX>")] Vec<Uid>),
 }
 
 impl Frame {
@@ -341,7 +346,7 @@ impl Frame {
         // The other lists are limited while they are read.
         let within_limits = match &frame {
             Self::Statements(statements) => {
-                let names_few = |item: &Statement| item.reported.len() <= limits::TAGS_MAX;
+                let names_few = |item: &Statement| item.reported.len() <= TAGS_MAX;
                 statements.iter().all(names_few)
             }
             Self::LoadAndServers(_, servers) | Self::LoadAndMemory(_, servers, _) => {
@@ -360,7 +365,7 @@ impl Frame {
     }
 }
 
-const LAST_FRAME_KIND: u8 = 18;
+const LAST_FRAME_KIND: u8 = 19;
 const _: () = assert!(1 + 1 + 6 + 4 + 4 + 8 + 2 + 2 <= limits::BEAT_BYTES_MAX);
 const _: () = assert!(EPOCH_MAX < 1 << 48, "an epoch travels in six bytes");
 

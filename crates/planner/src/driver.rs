@@ -481,6 +481,7 @@ impl<Reply> PlannerDriver<Reply> {
             load_round: meshes::load_round(&self.policy, members),
             unready: self.planner.unready_members(moment.now, &cell),
             has_lease: moment.has_lease,
+            inventory: self.planner.inventory().clone(),
             cell,
         }
     }

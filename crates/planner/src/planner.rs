@@ -394,6 +394,10 @@ impl Planner {
         }
     }
 
+    pub(crate) fn inventory(&self) -> &Arc<Inventory> {
+        &self.inputs.inventory
+    }
+
     /// The members of a cell whose node is lost or whose pod has long been unready. The operator's
     /// machine has to probe them, because too few may be left to report their death.
     #[must_use]

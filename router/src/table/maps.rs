@@ -54,6 +54,9 @@ pub struct Owner {
     pub address: SocketAddr,
     #[serde(with = "text")]
     pub slots: SlotSet,
+    /// In place of `slots`, if its address may belong to another pod by now.
+    #[serde(rename = "vanishedSlots", default, with = "text")]
+    pub vanished_slots: SlotSet,
     #[serde(default)]
     pub unhealthy: bool,
     #[serde(default)]

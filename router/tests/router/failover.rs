@@ -144,3 +144,19 @@ async fn a_refused_or_broken_connection_makes_the_owners_agent_probe_it() {
         assert_eq!(request, Some(json!({"owner": address})));
     }
 }
+
+#[tokio::test]
+async fn a_vanished_address_gets_no_request_until_the_map_trusts_it_again() {
+    let (stranger, address) = pod().await;
+    let mut vanished = map(1, address);
+    vanished["owners"][0]["slots"] = "".into();
+    vanished["owners"][0]["vanishedSlots"] = "0-16383".into();
+    vanished["owners"][0]["unhealthy"] = true.into();
+    let rig = Rig::start(vanished, "--wait-seconds=3").await;
+    let refusal = rig.ask("GET /first").await.rest().await;
+    assert_has(&refusal, &[" 503 ", "its address has vanished"]);
+
+    rig.publish(map(1, address));
+    let _client = rig.ask("GET /second").await;
+    assert_has(&Wire::at(&stranger).await.1, &["GET /second "]);
+}

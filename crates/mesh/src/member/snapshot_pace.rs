@@ -27,7 +27,7 @@ impl SnapshotPace {
     #[must_use]
     pub fn due_after(&self, now: Instant, event: &Event) -> Option<Instant> {
         match event {
-            Event::Refused { .. } | Event::BeatLate { .. } => None,
+            Event::Refused { .. } | Event::BeatLate { .. } | Event::OwnersExist { .. } => None,
             Event::Suspected { .. }
             | Event::Cleared { .. }
             | Event::Verdict { .. }

@@ -20,7 +20,7 @@ use slotmesh_map::identity::{Epoch, MemberId, Uid};
 use super::MemberMachine;
 use super::peers::{Kind, Peer};
 use crate::limits;
-use crate::machine::{CloseReason, ConnectionId, Output};
+use crate::machine::{CloseReason, ConnectionId, Event, Output};
 use crate::statement::{SignerTag, Statement, StatementError, SummaryEntry, VerifyContext};
 use crate::time::Instant;
 use crate::wire::Frame;
@@ -101,6 +101,10 @@ impl MemberMachine {
             }
             (Kind::Operator, Frame::TrustRequest) => self.answer_trust_request(connection),
             (_, Frame::TrustRequest | Frame::Trust(_)) => self.refuse("TrustNotAsked"),
+            (Kind::Operator, Frame::OwnersExist(owners)) => {
+                self.event(Event::OwnersExist { owners })
+            }
+            (Kind::Member(_), Frame::OwnersExist(_)) => self.refuse("MembersOwnersExist"),
             (Kind::Member(id), Frame::LeaseRequest(request)) => {
                 self.on_lease_request(now, connection, id, request, false);
             }

@@ -56,6 +56,8 @@ pub struct Findings {
     pub failed: BTreeSet<MemberId>,
     /// How owners answer probes.
     pub states: BTreeMap<Uid, ProbeState>,
+    /// See [`super::vanished_owners`].
+    pub vanished: BTreeSet<Uid>,
     /// See [`super::may_grow`].
     pub verdict_may_grow: bool,
     /// What members report about provisional tokens.

@@ -12,7 +12,7 @@ fn statement() -> Statement {
 }
 
 /// One frame of each kind.
-fn samples() -> [Frame; 19] {
+fn samples() -> [Frame; 20] {
     let signed = statement();
     let entry = SummaryEntry::of(&signed);
     [
@@ -71,6 +71,7 @@ fn samples() -> [Frame; 19] {
             Vec::new(),
             vec![(Uid::NIL, ServerMemory::default())],
         ),
+        Frame::OwnersExist(vec![Uid::NIL]),
     ]
 }
 

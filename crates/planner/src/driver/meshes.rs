@@ -1,5 +1,6 @@
 //! What the driver hands to the mesh of a cell, and what it asks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use slotmesh_map::identity::MemberId;
@@ -7,7 +8,7 @@ use slotmesh_map::signed::SignedMap;
 use slotmesh_mesh::operator::OperatorMachine;
 use slotmesh_mesh::time::Instant;
 
-use crate::{MeshObservation, Policy};
+use crate::{Inventory, MeshObservation, Policy};
 
 /// Time in which all members are asked once for the load of slots.
 const LOAD_ROUND: Duration = Duration::from_secs(10);
@@ -36,6 +37,8 @@ pub struct ObservationRequest {
     /// Members that the operator has to probe itself.
     pub unready: Vec<MemberId>,
     pub has_lease: bool,
+    /// The pods that the operator confirms if their agents cannot find them.
+    pub inventory: Arc<Inventory>,
 }
 
 impl ObservationRequest {
@@ -44,6 +47,12 @@ impl ObservationRequest {
         mesh.ask_for_load(self.load_round);
         mesh.set_holds_lease(self.has_lease);
         mesh.check_on(now, &self.unready);
+        // Without its Lease, the operator may be cut off from the API server and miss a deletion.
+        mesh.confirm_owners(|owner| {
+            self.inventory
+                .selected_pod(owner.uid)
+                .is_some_and(|pod| self.has_lease && !pod.ending && pod.address == owner.address)
+        });
         MeshObservation::of(mesh, now)
     }
 }

@@ -1,0 +1,138 @@
+//! Finds the pods of this node whose addresses have vanished. Kubernetes gives a deleted pod's
+//! address to other pods, and without a new map nothing else would keep requests from them.
+//!
+//! | | the address, from its own node | result |
+//! |---|---|---|
+//! | a container restarts or hangs | responds | nothing |
+//! | a partition | responds | nothing |
+//! | a policy silences most pods | silent, together with the others | nothing |
+//! | a policy silences this pod | silent | vanished, unless the operator confirms the pod |
+//! | the pod is deleted | silent | vanished |
+//!
+//! A vanished address is not probed, so a response from another pod cannot revive its owner.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use slotmesh_map::identity::Uid;
+use slotmesh_mesh::owners::ProbeResult;
+use tokio::time::Instant;
+
+use super::targets::Target;
+
+/// Time for the operator to confirm an absent pod, and for other agents to report theirs.
+const VANISHED_AFTER: Duration = Duration::from_secs(2);
+/// The operator repeats its confirmation each second, for as long as the pod exists.
+const CONFIRMATION_LASTS: Duration = Duration::from_secs(5);
+/// A policy reaches all nodes within this time.
+const TOGETHER_WITHIN: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+struct Absence {
+    address: SocketAddr,
+    since: Instant,
+    /// A probe has still found it absent after [`VANISHED_AFTER`].
+    has_lasted: bool,
+    /// Most pods of the cell fell silent with it.
+    is_shared: bool,
+    confirmed_until: Option<Instant>,
+}
+
+impl Absence {
+    fn has_vanished(&self, now: Instant) -> bool {
+        self.has_lasted && !self.is_shared && self.confirmed_until.is_none_or(|until| now >= until)
+    }
+}
+
+/// How the owners of the whole cell answer their probes.
+pub(super) struct CellHealth<'a> {
+    pub(super) owners: usize,
+    /// The owners that have failed in any way.
+    pub(super) lost: usize,
+    /// Those among them that have stopped answering without a refusal.
+    pub(super) silent: &'a BTreeSet<Uid>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Absences {
+    by_owner: BTreeMap<Uid, Absence>,
+    /// For all silent owners of the cell.
+    silent_since: BTreeMap<Uid, Instant>,
+}
+
+impl Absences {
+    /// Takes the result of a probe.
+    pub(super) fn note(&mut self, now: Instant, target: &Target, is_absent: bool) {
+        if !(is_absent && target.is_here()) {
+            self.by_owner.remove(&target.owner);
+            return;
+        }
+        let absence = self.by_owner.entry(target.owner).or_insert(Absence {
+            address: target.address,
+            since: now,
+            has_lasted: false,
+            is_shared: false,
+            confirmed_until: None,
+        });
+        absence.has_lasted = now >= absence.since + VANISHED_AFTER;
+    }
+
+    pub(super) fn confirm(&mut self, now: Instant, owners: &[Uid]) {
+        for owner in owners {
+            if let Some(absence) = self.by_owner.get_mut(owner) {
+                absence.confirmed_until = Some(now + CONFIRMATION_LASTS);
+            }
+        }
+    }
+
+    /// Forgets the pods that the map no longer lists at their addresses, and compares the others
+    /// with the rest of the cell.
+    pub(super) fn follow(&mut self, now: Instant, targets: &[Target], cell: &CellHealth<'_>) {
+        self.by_owner.retain(|owner, absence| {
+            targets
+                .iter()
+                .any(|target| target.owner == *owner && target.address == absence.address)
+        });
+        self.silent_since = cell
+            .silent
+            .iter()
+            .map(|owner| (*owner, self.silent_since.get(owner).copied().unwrap_or(now)))
+            .collect();
+        let answering = cell.owners.saturating_sub(cell.lost);
+        for absence in self.by_owner.values_mut() {
+            let together = self
+                .silent_since
+                .values()
+                .filter(|since| {
+                    absence.since.max(**since) - absence.since.min(**since) <= TOGETHER_WITHIN
+                })
+                .count();
+            // One pod is most pods only if it has always been alone, not if the others are deleted.
+            absence.is_shared |= together > answering && (together > 1 || cell.owners == 1);
+        }
+    }
+
+    pub(super) fn has_vanished(&self, now: Instant, owner: Uid) -> bool {
+        self.by_owner
+            .get(&owner)
+            .is_some_and(|absence| absence.has_vanished(now))
+    }
+
+    /// The results for the mesh.
+    pub(super) fn results(&self, now: Instant) -> impl Iterator<Item = ProbeResult> {
+        self.by_owner
+            .iter()
+            .filter(|(_, absence)| !absence.is_shared)
+            .map(move |(owner, absence)| {
+                if absence.has_vanished(now) {
+                    ProbeResult::Vanished(*owner)
+                } else {
+                    ProbeResult::Absent(*owner)
+                }
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,44 @@
+//! The owners whose addresses may belong to other pods by now. Readers see them without slots.
+
+use std::collections::BTreeSet;
+
+use slotmesh_map::identity::Uid;
+use slotmesh_map::map::Map;
+
+use super::Snapshot;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Vanished {
+    pub(crate) owners: BTreeSet<Uid>,
+    /// How often they have changed under this map. Each change is a new version for watches.
+    pub(crate) changes: u32,
+}
+
+impl Vanished {
+    /// Follows the previous snapshot, and logs what has changed.
+    pub(crate) fn after(previous: Option<&Snapshot>, map: &Map, owners: &BTreeSet<Uid>) -> Self {
+        let none = Self::default();
+        let before = previous.map_or(&none, |previous| &previous.vanished);
+        for (_, owner) in map.owners() {
+            let (pod, address) = (&owner.name, owner.address);
+            match (
+                before.owners.contains(&owner.uid),
+                owners.contains(&owner.uid),
+            ) {
+                (false, true) => tracing::warn!(
+                    pod,
+                    %address,
+                    "a pod's address has vanished, and is avoided until an operator confirms the pod"
+                ),
+                (true, false) => tracing::info!(pod, %address, "a pod's address is trusted again"),
+                _ => {}
+            }
+        }
+        let is_same_map = previous.is_some_and(|previous| previous.map.version() == map.version());
+        let counted = if is_same_map { before } else { &none };
+        Self {
+            owners: owners.clone(),
+            changes: counted.changes + u32::from(counted.owners != *owners),
+        }
+    }
+}

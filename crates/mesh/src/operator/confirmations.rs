@@ -1,0 +1,30 @@
+//! Tells members that pods which they cannot find still exist. That needs no map, so it goes on
+//! while the cluster is paused.
+
+use std::collections::BTreeMap;
+
+use slotmesh_map::identity::Uid;
+use slotmesh_map::map::Owner;
+
+use super::OperatorMachine;
+use crate::owners::absent_owners;
+use crate::wire::Frame;
+
+impl OperatorMachine {
+    /// Confirms the absent owners for which `exists` holds. A confirmation expires, so call this
+    /// each second. A member that is not connected yet gets one from a later call.
+    pub fn confirm_owners(&mut self, exists: impl Fn(&Owner) -> bool) {
+        let mut by_member: BTreeMap<Uid, Vec<Uid>> = BTreeMap::new();
+        for (member, owner) in absent_owners(self.map(), &self.statements) {
+            if exists(owner) {
+                by_member.entry(member.uid).or_default().push(owner.uid);
+            }
+        }
+        self.confirming = by_member.keys().copied().collect();
+        for (member, owners) in by_member {
+            if let Some(peer) = self.peers.get(&member) {
+                self.send(peer.connection, &Frame::OwnersExist(owners));
+            }
+        }
+    }
+}
