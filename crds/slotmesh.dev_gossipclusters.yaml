@@ -794,6 +794,16 @@ spec:
                     minimum: 1.0
                     nullable: true
                     type: integer
+                  fallback:
+                    description: |-
+                      Name of a headless Service that selects the same pods. While no new maps come, its Ready
+                      pods get the requests of owners that are gone, without a token. Incompatible with Exclusive
+                      mode, `owners.primaries` and a positive `owners.holdSeconds`.
+                    maxLength: 63
+                    minLength: 1
+                    nullable: true
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                   keepStreamsSeconds:
                     description: |-
                       Maximum seconds (5 to 86400) that a terminating router keeps WebSockets and other streams
@@ -1058,6 +1068,10 @@ spec:
               rule: "!has(self.router) || !has(self.owners) || !has(self.owners.valkey)"
             - message: "router.missingKey Assign cannot be used with ownership.mode Exclusive: a pod would make an id for a slot whose lease it may not hold"
               rule: "!has(self.router) || self.router.missingKey != 'Assign' || !has(self.ownership) || !has(self.ownership.mode) || self.ownership.mode != 'Exclusive'"
+            - message: "router.fallback cannot be used with ownership.mode Exclusive: a pod would get requests for a slot whose lease it does not hold"
+              rule: "!has(self.router) || !has(self.router.fallback) || !has(self.ownership) || !has(self.ownership.mode) || self.ownership.mode != 'Exclusive'"
+            - message: "router.fallback cannot be used with owners.primaries or a positive owners.holdSeconds: requests would go to pods that lack the data"
+              rule: "!has(self.router) || !has(self.router.fallback) || !has(self.owners) || !has(self.owners.primaries) && (!has(self.owners.holdSeconds) || self.owners.holdSeconds == 0)"
             - message: "balancing.keepSlotsInUse needs spec.router: only routers know which slots are in use"
               rule: "!has(self.balancing) || !has(self.balancing.keepSlotsInUse) || has(self.router)"
             - message: "balancing.keepSlotsInUse cannot be used with balancing.objective Load: that moves the busiest slots, which are always in use"

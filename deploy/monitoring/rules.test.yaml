@@ -480,6 +480,27 @@ tests:
         expr: group by (alertname, gossipcluster) (max_over_time(ALERTS{alertstate="firing"}[60m]))
         exp_samples: [{labels: '{alertname="SlotMeshRequestsWithoutKey", gossipcluster="typo"}', value: 1}]
 
+  - name: routers fall back for a minute, and later for good
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_router_fallback_slots{namespace="web", gossipcluster="docs", pod="a"}', values: '5461 5461 0+0x17 8192+0x100'}
+      - {series: 'slotmesh_router_fallback_slots{namespace="web", gossipcluster="docs", pod="b"}', values: '0+0x120'}
+    alert_rule_test:
+      - {eval_time: 11m, alertname: SlotMeshRouterFallback}
+      - eval_time: 12m
+        alertname: SlotMeshRouterFallback
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: web, gossipcluster: docs}
+            exp_annotations:
+              summary: Routers get no new maps, and use their fallback.
+              description: >-
+                The owners of 8192 slots of web/docs are gone, and no map has replaced them. Their requests go to other
+                pods, without a token.
+              runbook_url: docs/runbooks.md#slotmeshrouterfallback
+    promql_expr_test:
+      - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshRouterFallback"}', value: 1}]}
+
   - name: one cluster waits for a pod with its disk, and one for a minute only
     interval: 30s
     input_series:

@@ -170,6 +170,19 @@ groups:
             {{ $value | humanizePercentage }} of all requests.
           runbook_url: docs/runbooks.md#slotmeshroutererrors
 
+      - alert: SlotMeshRouterFallback
+        # It uses only the routers' metrics, because the usual cause is that no operator runs.
+        expr: max by (cluster, namespace, gossipcluster) (slotmesh_router_fallback_slots) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Routers get no new maps, and use their fallback.
+          description: >-
+            The owners of {{ $value }} slots of {{ $labels.namespace }}/{{ $labels.gossipcluster }} are gone, and no map
+            has replaced them. Their requests go to other pods, without a token.
+          runbook_url: docs/runbooks.md#slotmeshrouterfallback
+
       - alert: SlotMeshRequestsWithoutKey
         # A load balancer that checks / sends no key either, but each router gets less than one such check a second.
         expr: |
@@ -230,6 +243,18 @@ groups:
             The operator has been unable to carry out the spec of {{ $labels.namespace }}/{{ $labels.gossipcluster }}
             for 15 minutes. The condition Stalled says why.
           runbook_url: docs/runbooks.md#slotmeshclusterstalled
+
+      - alert: SlotMeshClusterPaused
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_paused[3m])) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: A cluster has been paused for long.
+          description: >-
+            {{ $labels.namespace }}/{{ $labels.gossipcluster }} has been paused for 30 minutes. New pods get no slots, so a
+            rollout or an autoscaler can cause an outage.
+          runbook_url: docs/runbooks.md#slotmeshclusterpaused
 
       - alert: SlotMeshOverloaded
         expr: |

@@ -13,6 +13,16 @@ spec:
     key:
       header: x-room # or query: NAME, cookie: NAME, pathSegment: 2, path: true, host: true
     missingKey: Reject # AnyOwner, the default, sends a request without a key to any pod
+    fallback: docs-pods # read "When no maps come" in docs/router.md if your pods use Slotmesh-Token
+---
+# Lists the Ready pods. Routers use it only if pods are gone and no new map comes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: docs-pods
+spec:
+  clusterIP: None
+  selector: {app: docs}
 ---
 # Optional. It needs metrics-server, and spec.router.replicas must stay unset.
 apiVersion: autoscaling/v2

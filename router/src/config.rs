@@ -93,6 +93,15 @@ pub struct Config {
     #[arg(value_parser = value_parser!(u64).range(1..=86_400))]
     pub response_timeout_seconds: Option<u64>,
 
+    /// The DNS name of a headless Service, whose pods get the requests of owners that are gone
+    /// while no map replaces them.
+    #[arg(long, env = "SLOTMESH_ROUTER_FALLBACK")]
+    pub fallback: Option<String>,
+
+    /// For tests without DNS: a file with the addresses of that Service, one a line.
+    #[arg(long, env = "SLOTMESH_ROUTER_FALLBACK_FILE", hide = true)]
+    pub fallback_file: Option<PathBuf>,
+
     /// How long the router keeps its streams open after SIGTERM. It exits 30 s later at the latest.
     #[arg(
         long,

@@ -7,11 +7,12 @@
 //! * [`agent`] gets the maps, reports the load and requests probes.
 //! * [`router`] is the state that those share: [`config`], [`telemetry`] and [`routes`].
 //! * [`upstream`] has the connections to one pod.
-//! * [`visitor`] (where a browser goes), [`table`] (who owns what) and [`message`] (the rules of
-//!   HTTP) decide without I/O.
+//! * [`visitor`] (where a browser goes), [`fallback`] (where requests go when no maps come),
+//!   [`table`] (who owns what) and [`message`] (the rules of HTTP) decide without I/O.
 
 mod agent;
 mod config;
+mod fallback;
 mod hash;
 mod limits;
 mod message;
@@ -35,6 +36,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{Config, LogFormat};
 use crate::router::Router;
+use crate::routes::fallback::PodList;
 
 /// hyper allocates about thirty times for each request. With the C library's allocator that is a
 /// fifth of the request's instructions.
@@ -83,6 +85,13 @@ async fn run(mut config: Config) -> io::Result<()> {
     tokio::spawn(agent::load::report(router.clone()));
     tokio::spawn(routes::tick_upstreams(router.routes.subscribe()));
     tokio::spawn(tick_parked_slots(router.clone()));
+    if let Some(service) = router.config.fallback.clone() {
+        let file = router.config.fallback_file.clone();
+        tokio::spawn(routes::fallback::run(
+            router.routes.clone(),
+            PodList { service, file },
+        ));
+    }
     for listener in probes {
         tokio::spawn(server::admin::serve(listener, router.clone()));
     }

@@ -1,5 +1,6 @@
 //! The table, with the connections to its pods.
 
+pub mod fallback;
 pub mod parking;
 pub mod usage;
 mod visitors;
@@ -13,6 +14,7 @@ use slotmesh_map::slot_use::is_reserved;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::fallback::Overlay;
 use crate::table::{Assignment, Pod, Table};
 use crate::upstream::{Pool, Upstream};
 
@@ -21,7 +23,11 @@ const PICKS_MAX: u32 = 64;
 
 #[derive(Default)]
 pub struct Routes {
-    pub table: Table,
+    /// What the maps say.
+    pub mapped: Arc<Table>,
+    overlay: Overlay,
+    /// Where requests go: `mapped` with the overlay.
+    pub table: Arc<Table>,
     /// One for each pod of the table.
     upstreams: Vec<Arc<Upstream>>,
     pool: Pool,
@@ -50,10 +56,35 @@ impl Routes {
 
     /// The routes of the next table. Ends what is running at the pods that have failed.
     pub fn advance(&self, table: Table, is_complete: bool) -> Self {
-        let failed = table.failed_since(&self.table);
+        let failed = table.failed_since(&self.mapped);
+        let has_failed = |upstream: &Upstream| failed.contains(&*upstream.uid);
+        Self {
+            is_ready: self.is_ready || is_complete,
+            ..self.next(Arc::new(table), self.overlay.clone(), has_failed)
+        }
+    }
+
+    /// The routes with another overlay. Ends what is running at the pods that have fallen silent.
+    fn with_overlay(&self, overlay: &Overlay) -> Self {
+        let has_failed = |upstream: &Upstream| {
+            overlay.silent.contains(&upstream.address)
+                && !self.overlay.silent.contains(&upstream.address)
+        };
+        self.next(self.mapped.clone(), overlay.clone(), has_failed)
+    }
+
+    fn next(
+        &self,
+        mapped: Arc<Table>,
+        overlay: Overlay,
+        has_failed: impl Fn(&Upstream) -> bool,
+    ) -> Self {
+        let table = overlay
+            .apply(&mapped)
+            .map_or_else(|| mapped.clone(), Arc::new);
         let mut known = BTreeMap::new();
         for upstream in &self.upstreams {
-            if failed.contains(&*upstream.uid) {
+            if has_failed(upstream) {
                 upstream.fail();
             } else {
                 known.insert((&upstream.uid, upstream.address), upstream);
@@ -70,12 +101,16 @@ impl Routes {
         known
             .values()
             .for_each(|upstream| upstream.forget_connections());
-        Self {
+        let next = Self {
+            mapped,
+            overlay,
             table,
             upstreams,
             pool: self.pool.clone(),
-            is_ready: self.is_ready || is_complete,
-        }
+            is_ready: self.is_ready,
+        };
+        fallback::log_change(self, &next);
+        next
     }
 
     pub fn get(&self, slot: Slot) -> Option<Route> {

@@ -14,7 +14,7 @@ use slotmesh_watch::reason::Reason;
 use self::maps::{Map, Maps};
 use crate::hash;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Table {
     slots: Vec<Option<Assignment>>,
     pub pods: Vec<Pod>,
@@ -44,6 +44,8 @@ pub struct Pod {
     pub slots: SlotSet,
     /// Index into [`Table::agents`].
     pub cell: usize,
+    /// The era and epoch of the map that lists it.
+    pub map_version: (u32, u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +57,8 @@ pub struct Assignment {
     pub history: u32,
     /// Agents have chosen this owner in place of a dead one, and may take that back.
     pub is_provisional: bool,
+    /// The router has chosen this pod in place of the owner, whose token this is.
+    pub is_fallback: bool,
     predecessor: Predecessor,
 }
 
@@ -117,6 +121,7 @@ impl Table {
                     capacity: owner.capacity,
                     slots: SlotSet::empty(),
                     cell,
+                    map_version: map.version(),
                 };
                 let index = *indexes.entry(&owner.uid).or_insert(table.pods.len());
                 match table.pods.get_mut(index) {
@@ -144,6 +149,7 @@ impl Table {
                     token: precedence.token,
                     history,
                     is_provisional,
+                    is_fallback: false,
                     predecessor: Predecessor::Unknown,
                 }));
             }
@@ -180,6 +186,63 @@ impl Table {
                 });
             }
         }
+    }
+
+    /// Gives slots of an owner to the pod at that address, which is not in the map, or not as
+    /// itself.
+    pub fn substitute(&mut self, owner: &Pod, address: SocketAddr, slots: &[Slot]) {
+        let uid = address.to_string();
+        let index = self
+            .pods
+            .iter()
+            .position(|pod| pod.uid == uid)
+            .unwrap_or_else(|| {
+                self.pods.push(Pod {
+                    name: address.ip().to_string(),
+                    fingerprint: hash::fingerprint(uid.as_bytes()),
+                    uid,
+                    address,
+                    node: String::new(),
+                    unhealthy: false,
+                    has_vanished: false,
+                    draining: false,
+                    // No visitor may make it its home.
+                    capacity: 0,
+                    slots: SlotSet::empty(),
+                    ..*owner
+                });
+                self.pods.len() - 1
+            });
+        let moved: SlotSet = slots
+            .iter()
+            .map(|slot| (slot.number(), slot.number()))
+            .collect();
+        for (place, pod) in self.pods.iter_mut().enumerate() {
+            if place == index {
+                pod.slots = pod.slots.union(&moved);
+            } else if pod.uid == owner.uid {
+                pod.slots.remove(&moved);
+            }
+        }
+        for range in moved.ranges() {
+            for assignment in run(&mut self.slots, range).iter_mut().flatten() {
+                *assignment = Assignment {
+                    pod: index,
+                    is_provisional: true,
+                    is_fallback: true,
+                    predecessor: Predecessor::Unknown,
+                    ..*assignment
+                };
+            }
+        }
+    }
+
+    pub fn fallback_slots(&self) -> usize {
+        self.slots
+            .iter()
+            .flatten()
+            .filter(|assignment| assignment.is_fallback)
+            .count()
     }
 
     /// Sets the predecessors of the slots that this map has won.

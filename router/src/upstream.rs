@@ -148,6 +148,14 @@ impl Upstream {
             && state.unreachable.is_none_or(|(at, _)| at <= now)
     }
 
+    /// Whether its last connection failed, about then or later.
+    pub fn was_unreachable_since(&self, time: Instant) -> bool {
+        self.state
+            .lock()
+            .unreachable
+            .is_some_and(|(retry_at, _)| retry_at >= time)
+    }
+
     /// Whether to ask the pod's agent for a probe. Many requests fail together, and one is enough.
     pub fn take_turn_to_request_probe(&self, now: Instant) -> bool {
         let mut state = self.state.lock();

@@ -169,6 +169,19 @@ groups:
             {{ $value | humanizePercentage }} of all requests.
           runbook_url: docs/runbooks.md#slotmeshroutererrors
 
+      - alert: SlotMeshRouterFallback
+        # It uses only the routers' metrics, because the usual cause is that no operator runs.
+        expr: max by (cluster, namespace, gossipcluster) (slotmesh_router_fallback_slots) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Routers get no new maps, and use their fallback.
+          description: >-
+            The owners of {{ $value }} slots of {{ $labels.namespace }}/{{ $labels.gossipcluster }} are gone, and no map
+            has replaced them. Their requests go to other pods, without a token.
+          runbook_url: docs/runbooks.md#slotmeshrouterfallback
+
       - alert: SlotMeshRequestsWithoutKey
         # A load balancer that checks / sends no key either, but each router gets less than one such check a second.
         expr: |

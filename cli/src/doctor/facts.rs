@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Event, Node, Pod};
+use k8s_openapi::api::core::v1::{Event, Node, Pod, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt;
@@ -89,6 +89,8 @@ pub struct Routed {
     pub routers: Vec<Pod>,
     /// The pods that it selects as owners.
     pub owners: Vec<Pod>,
+    /// The Service that `router.fallback` names, if it exists.
+    pub fallback: Read<Option<Service>>,
 }
 
 /// The pod of an agent. Only those that are not ready are kept whole: there may be thousands.

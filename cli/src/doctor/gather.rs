@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Event, Node, Pod};
+use k8s_openapi::api::core::v1::{Event, Node, Pod, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{GetParams, ListParams, PostParams};
@@ -325,9 +325,24 @@ async fn routed(connection: &Connection, clusters: &[GossipCluster]) -> Read<Vec
             cluster: cluster.clone(),
             routers: list_within(connection, &namespace, &routers, staying).await?,
             owners,
+            fallback: fallback_service(connection, cluster).await,
         });
     }
     Ok(found)
+}
+
+async fn fallback_service(
+    connection: &Connection,
+    cluster: &GossipCluster,
+) -> Read<Option<Service>> {
+    let Some(name) = cluster.fallback() else {
+        return Ok(None);
+    };
+    let namespace = cluster.namespace().unwrap_or_default();
+    let services: Api<Service> = Api::namespaced(connection.client.clone(), &namespace);
+    let what = format!("read the Service {namespace}/{name}");
+    let can_i = format!("get services -n {namespace}");
+    connection.call(&what, &can_i, services.get_opt(name)).await
 }
 
 /// The wanted clusters, each with the pods that it selects.

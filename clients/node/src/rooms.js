@@ -159,6 +159,11 @@ async function startRooms(options, system) {
   async function open(key, request, connection) {
     checkKey(key);
     checkConnection(connection);
+    // Without a token, this pod could take the room from its owner, and then keep it.
+    if (header(request, "slotmesh-fallback")) {
+      const text = "this request has come by router.fallback, without a token: try again";
+      throw roomError("Busy", text, { key });
+    }
     const token = parseToken(header(request, "slotmesh-token"));
     const previousOwner = header(request, "slotmesh-previous-owner");
     const deadline = system.now() + WAIT_MILLISECONDS;

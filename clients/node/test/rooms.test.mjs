@@ -88,6 +88,17 @@ describe("rooms", { skip: whyToSkip("PostgreSQL"), concurrency: true }, () => {
     await until("a save", async () => String(await store.load("once")) === "1 edit");
   });
 
+  test("a request from the router's fallback neither takes a room nor edits it", async (context) => {
+    const [owner, other] = [await startPod(context), await startPod(context)];
+    const room = await owner.open("fallback", routed(1));
+    const request = { headers: { "slotmesh-fallback": "true" } };
+    for (const [pod, key] of /** @type {const} */ ([[owner, "fallback"], [other, "fallback"], [other, "unopened"]])) {
+      await assert.rejects(pod.open(key, request), { code: "Busy", message: /router\.fallback/ });
+    }
+    assert.ok(room.change((words) => words.push("edit")));
+    assert.equal(await holderOf("unopened"), undefined);
+  });
+
   test("a move closes the users, and brings their edits along", async (context) => {
     /** @type {string[]} */
     const events = [];

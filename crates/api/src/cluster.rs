@@ -132,6 +132,14 @@ pub const CELL_MEMBERS_MAX_DEFAULT: i32 = 250;
         !has(self.ownership) || !has(self.ownership.mode) || self.ownership.mode != 'Exclusive'")
         .message("router.missingKey Assign cannot be used with ownership.mode Exclusive: a pod \
                   would make an id for a slot whose lease it may not hold"),
+    validation = Rule::new("!has(self.router) || !has(self.router.fallback) || \
+        !has(self.ownership) || !has(self.ownership.mode) || self.ownership.mode != 'Exclusive'")
+        .message("router.fallback cannot be used with ownership.mode Exclusive: a pod would get \
+                  requests for a slot whose lease it does not hold"),
+    validation = Rule::new("!has(self.router) || !has(self.router.fallback) || !has(self.owners) || \
+        !has(self.owners.primaries) && (!has(self.owners.holdSeconds) || self.owners.holdSeconds == 0)")
+        .message("router.fallback cannot be used with owners.primaries or a positive \
+                  owners.holdSeconds: requests would go to pods that lack the data"),
     validation = Rule::new("!has(self.balancing) || !has(self.balancing.keepSlotsInUse) || \
         has(self.router)")
         .message("balancing.keepSlotsInUse needs spec.router: only routers know which slots are \
@@ -429,6 +437,12 @@ impl GossipCluster {
     #[must_use]
     pub fn balancing(&self) -> BalancingSpec {
         self.spec.balancing.clone().unwrap_or_default()
+    }
+
+    /// The name of the Service in `router.fallback`.
+    #[must_use]
+    pub fn fallback(&self) -> Option<&str> {
+        self.spec.router.as_ref()?.fallback.as_deref()
     }
 
     /// The settings of `balancing.keepSlotsInUse`, if the spec has them.

@@ -31,6 +31,7 @@ const KEEP_STREAMS_SECONDS_WITH_SESSIONS: i64 = 300;
 const EXIT_SECONDS: i64 = 35;
 
 const CONNECTION_REUSE: &str = "SLOTMESH_ROUTER_CONNECTION_REUSE";
+const FALLBACK: &str = "SLOTMESH_ROUTER_FALLBACK";
 const RESPONSE_TIMEOUT: &str = "SLOTMESH_ROUTER_RESPONSE_TIMEOUT_SECONDS";
 
 /// The fields that this spec sets and that routers of 0.7.0 ignore, each with its environment
@@ -42,6 +43,10 @@ pub fn newer_settings(router: &RouterSpec) -> impl Iterator<Item = (&'static str
             .connection_reuse
             .map(|_| ("router.connectionReuse", CONNECTION_REUSE)),
         set_key.map(|_| ("router.cookie.setKey", "SLOTMESH_ROUTER_COOKIE_SET_KEY")),
+        router
+            .fallback
+            .as_ref()
+            .map(|_| ("router.fallback", FALLBACK)),
         router
             .response_timeout_seconds
             .map(|_| ("router.responseTimeoutSeconds", RESPONSE_TIMEOUT)),
@@ -291,6 +296,11 @@ fn environment(
     }
     if let Some(reuse) = router.connection_reuse {
         variables.push(json!({"name": CONNECTION_REUSE, "value": reuse}));
+    }
+    if let Some(service) = &router.fallback {
+        // A bare name without endpoints could match a search domain of the node.
+        let name = format!("{service}.{}.svc", parent.namespace);
+        variables.push(json!({"name": FALLBACK, "value": name}));
     }
     if router.access_log == Some(true) {
         variables.push(json!({"name": "SLOTMESH_ROUTER_ACCESS_LOG", "value": "true"}));

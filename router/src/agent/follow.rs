@@ -179,7 +179,7 @@ impl Follower {
             if is_complete && !routes.is_ready {
                 tracing::info!(owners = table.pods.len(), "the router has the map");
             }
-            table.keep_owners(&routes.table, &self.maps.slots_in_transit());
+            table.keep_owners(&routes.mapped, &self.maps.slots_in_transit());
             *routes = Arc::new(routes.advance(table, is_complete));
         });
         Ok(())

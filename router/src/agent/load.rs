@@ -51,7 +51,7 @@ pub async fn report(router: Arc<Router>) {
     let mut was_failing = false;
     loop {
         ticks.tick().await;
-        let reports = by_agent(router.usage.take_costs(), &router.routes.borrow().table);
+        let reports = by_agent(router.usage.take_costs(), &router.routes.borrow().mapped);
         let sent = stream::iter(reports).map(|(agent, slots)| async move {
             let agent = SocketAddr::new(agent, config.agent_port).to_string();
             let mut request = Request::post("/v1/load");

@@ -23,6 +23,7 @@ use crate::limits;
 const SLOT: HeaderName = HeaderName::from_static("slotmesh-slot");
 const TOKEN: HeaderName = HeaderName::from_static("slotmesh-token");
 const PREVIOUS_OWNER: HeaderName = HeaderName::from_static("slotmesh-previous-owner");
+const FALLBACK: HeaderName = HeaderName::from_static("slotmesh-fallback");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// What a request asks for.
@@ -305,9 +306,16 @@ pub fn add_ownership(
     }
 }
 
-/// Takes the headers of [`add_ownership`] off a request that goes to another owner.
+/// Tells a pod that it gets the request although it is not the owner, and so has no token.
+pub fn mark_as_fallback(headers: &mut HeaderMap, slot: Slot) {
+    headers.insert(SLOT, headers::number(slot.number().into()));
+    headers.insert(FALLBACK, HeaderValue::from_static("true"));
+}
+
+/// Takes the headers of [`add_ownership`] and [`mark_as_fallback`] off a request that goes to
+/// another pod.
 pub fn remove_ownership(headers: &mut HeaderMap) {
-    for name in [SLOT, TOKEN, PREVIOUS_OWNER] {
+    for name in [SLOT, TOKEN, PREVIOUS_OWNER, FALLBACK] {
         headers.remove(name);
     }
 }

@@ -93,8 +93,10 @@ pub async fn deliver(
     loop {
         let (mut connection, route, place) = connect(client, prepared, version, now).await?;
         let mut exchange = Box::new(Exchange::begin(client, route, prepared));
-        if exchange.has_key {
-            let (slot, assignment) = (exchange.route.slot, &exchange.route.assignment);
+        let (slot, assignment) = (exchange.route.slot, &exchange.route.assignment);
+        if exchange.has_key && assignment.is_fallback {
+            request::mark_as_fallback(&mut head.headers, slot);
+        } else if exchange.has_key {
             let previous_owner = assignment.previous_owner();
             request::add_ownership(&mut head.headers, slot, assignment.token, previous_owner);
         }

@@ -93,6 +93,10 @@ fn encode_metrics(router: &Router) -> prometheus::Result<String> {
     let owners = routes
         .upstreams()
         .map(|pod| (&*pod.name, pod.running(), pod.streams()));
+    router
+        .metrics
+        .fallback_slots
+        .set(routes.table.fallback_slots() as i64);
     router.metrics.encode(owners)
 }
 

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub async fn report(router: &Router) -> Value {
     let routes = router.routes.borrow().clone();
-    let pods = routes.table.pods.iter();
+    let pods = routes.mapped.pods.iter();
     let serving = pods.filter(|pod| !pod.unhealthy && !pod.draining && !pod.slots.is_empty());
     let by_node: BTreeMap<&str, &Pod> = serving.map(|pod| (pod.node.as_str(), pod)).collect();
     let attempts = by_node.into_values().take(NODES_MAX).map(failure);

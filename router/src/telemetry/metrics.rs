@@ -43,6 +43,7 @@ pub struct Metrics {
     pub running: IntGauge,
     pub waiting: IntGauge,
     pub streams: IntGauge,
+    pub fallback_slots: IntGauge,
 }
 
 impl Metrics {
@@ -156,6 +157,10 @@ impl Metrics {
             streams: gauge(
                 "streams",
                 "Open WebSockets, other tunnels, event streams and gRPC responses.",
+            )?,
+            fallback_slots: gauge(
+                "fallback_slots",
+                "Slots that go to other pods than the map names, because no map has come.",
             )?,
             registry,
         })

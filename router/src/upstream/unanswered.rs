@@ -1,8 +1,8 @@
 //! The requests of one pod that have no response yet, and how many it may have.
 //!
 //! A hung pod keeps every request that it gets. So the fuller the router is, the fewer a pod may
-//! have: one hung pod stops at 80 % of a limit, and three leave 4 %. A pod that responds works off a
-//! burst instead, so a request beyond that share waits for as long as others end.
+//! have: one hung pod stops at 80 % of a limit, and three leave 4 %. A pod that responds works off
+//! a burst instead, so a request beyond that share waits for as long as others end.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
@@ -41,6 +41,7 @@ impl Capacity {
 pub struct Unanswered {
     begun: AtomicU32,
     ended: AtomicU32,
+    begun_at_last_check: AtomicU32,
     place_is_free: Notify,
     refused_at: Mutex<Option<Instant>>,
 }
@@ -59,6 +60,13 @@ impl Unanswered {
     pub fn end(&self) {
         self.ended.fetch_add(1, Relaxed);
         self.place_is_free.notify_one();
+    }
+
+    /// Whether some request that had begun at the last call is certainly still unanswered.
+    pub fn has_outlasted_last_check(&self) -> bool {
+        let begun = self.begun.load(Relaxed);
+        let newer = begun.wrapping_sub(self.begun_at_last_check.swap(begun, Relaxed));
+        self.count() > newer
     }
 
     /// Waits until `has_place` is true. Returns false if the request is to be refused.

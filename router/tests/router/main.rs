@@ -10,6 +10,7 @@ mod conformance;
 mod differential;
 mod endings;
 mod failover;
+mod fallback;
 mod frames;
 mod http;
 mod hung_pods;

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -210,6 +211,17 @@ impl Rig {
             ROUTER,
         ]);
         Self::start_as(shell, map, "").await
+    }
+
+    /// Starts a router whose resolver is configured by that file. Needs root.
+    pub async fn start_with_resolver(map: Value, flags: &str, resolv_conf: &Path) -> Self {
+        let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
+        let mut unshare = Command::new("/usr/bin/unshare");
+        unshare
+            .args(["--mount", "/bin/sh", "-c", script])
+            .arg(resolv_conf)
+            .arg(ROUTER);
+        Self::start_as(unshare, map, flags).await
     }
 
     async fn start_as(command: Command, map: Value, flags: &str) -> Self {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use slotmesh_api::names;
 use slotmesh_api::pods::is_ready;
@@ -36,6 +37,7 @@ pub(super) fn routers(facts: &Facts) -> Option<Check> {
         }
         findings.extend(blocked(facts, routed));
         findings.extend(on_one_node(facts, routed));
+        findings.extend(unfit_fallback(routed));
     }
     findings.extend(facts.policies.as_ref().err().map(Finding::from));
     let number = all.iter().map(|routed| routed.routers.len()).sum();
@@ -105,6 +107,52 @@ fn blocked(facts: &Facts, routed: &Routed) -> Option<Finding> {
         );
         Some(Finding::wrong(what, next))
     })
+}
+
+/// The operator does not read the fallback's Service, and routers do so only in an emergency.
+fn unfit_fallback(routed: &Routed) -> Option<Finding> {
+    let (cluster, name) = (&routed.cluster, routed.cluster.fallback()?);
+    let namespace = cluster.namespace()?;
+    let wrong = |fault: &str, next: String| {
+        let what = format!(
+            "{}: the Service {name} in router.fallback {fault}",
+            place(cluster)
+        );
+        Some(Finding::wrong(what, next))
+    };
+    let create = "create it as in deploy/samples/router.yaml";
+    let edit = format!("kubectl -n {namespace} edit service {name}");
+    let spec = match &routed.fallback {
+        Err(failure) => return Some(failure.into()),
+        Ok(None) => return wrong("does not exist", create.to_owned()),
+        Ok(Some(service)) => service.spec.as_ref()?,
+    };
+    if spec.cluster_ip.as_deref() != Some("None") {
+        let next = format!("name another Service, and {create}");
+        return wrong("is not headless, so a key would reach any pod", next);
+    }
+    if spec.publish_not_ready_addresses == Some(true) {
+        let next = format!("{edit}, and remove publishNotReadyAddresses");
+        return wrong("also lists pods that are not Ready", next);
+    }
+    let selects = |pod: &&Pod| {
+        spec.selector.as_ref().is_some_and(|selector| {
+            selector
+                .iter()
+                .all(|(key, value)| pod.labels().get(key) == Some(value))
+        })
+    };
+    let fault = match routed.owners.iter().find(|pod| !selects(pod)) {
+        Some(owner) => format!("does not select the pod {}", owner.name_any()),
+        None => format!(
+            "selects the router {}",
+            routed.routers.iter().find(selects)?.name_any()
+        ),
+    };
+    wrong(
+        &fault,
+        format!("{edit}, and let it select the same pods as owners.selector"),
+    )
 }
 
 /// Finds several routers on one node although there are other nodes. Those are inferred from the

@@ -71,6 +71,13 @@ pub struct RouterSpec {
     #[schemars(range(min = 1, max = 86400))]
     pub response_timeout_seconds: Option<i32>,
 
+    /// Name of a headless Service that selects the same pods. While no new maps come, its Ready
+    /// pods get the requests of owners that are gone, without a token. Incompatible with Exclusive
+    /// mode, `owners.primaries` and a positive `owners.holdSeconds`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63), pattern(r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
+    pub fallback: Option<String>,
+
     /// Maximum seconds (5 to 86400) that a terminating router keeps WebSockets and other streams
     /// open, which can delay a node drain. Defaults to 300 with `balancing.keepSlotsInUse`, and to
     /// 5 otherwise. The pod's grace period is 35 s longer. A shorter one in `podOverrides` reduces

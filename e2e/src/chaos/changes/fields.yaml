@@ -116,6 +116,7 @@
 - {field: router.cookie.secure, kind: Cookies, values: [true, false]}
 - {field: router.cookie.setKey, kind: Cookies, values: [true, false]}
 - {field: router.drainSeconds, kind: Routed, values: [3600, 5]}
+- {field: router.fallback, kind: Router, values: [pods, other-pods]}
 - {field: router.keepStreamsSeconds, kind: Cookies, values: [3600, 60]}
 # Clients have their key in all these places, so it stays the same key.
 - {field: router.key.cookie, kind: Router, with: &elsewhere {router: {key: {pathSegment: null}}}, values: [key, room]}

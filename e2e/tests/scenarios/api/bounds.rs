@@ -45,7 +45,7 @@ const TRIED: [&str; 12] = [
     "additionalProperties",
 ];
 /// Rules that cannot be tried with generated values: where they are, and which test tries them.
-const BY_HAND: [(&str, &str, &str, &str); 27] = [
+const BY_HAND: [(&str, &str, &str, &str); 28] = [
     // Kind, place, rule, and where it is tried.
     (
         "GossipCluster",
@@ -82,6 +82,12 @@ const BY_HAND: [(&str, &str, &str, &str); 27] = [
         "/spec/router/cookie/domain",
         "x-kubernetes-validations",
         "cookies",
+    ),
+    (
+        "GossipCluster",
+        "/spec/router/fallback",
+        "pattern",
+        "routers",
     ),
     (
         "GossipCluster",

@@ -309,7 +309,14 @@ fn routers() -> Vec<Case> {
     let header = Some("must be the name of a header");
     let mut valkey = of(json!({"path": true}));
     valkey["owners"]["valkey"] = json!({});
+    let mut qualified_fallback = of(json!({"path": true}));
+    qualified_fallback["router"]["fallback"] = "pods.default.svc".into();
     vec![
+        (
+            "a fallback with a namespace",
+            qualified_fallback,
+            Some("spec.router.fallback in body should match"),
+        ),
         ("a header as key", of(json!({"header": "X-Room_1"})), None),
         ("a parameter as key", of(json!({"query": "room[id]"})), None),
         ("the path as key", of(json!({"path": true})), None),
@@ -476,6 +483,10 @@ fn replicas() -> Vec<Case> {
         spec["owners"][field] = value.into();
         spec
     };
+    let with_fallback = |mut spec: Value| {
+        spec["router"]["fallback"] = "pods".into();
+        spec
+    };
     let mut in_use = of("primaries", 3);
     in_use["balancing"] = json!({"keepSlotsInUse": {}});
     vec![
@@ -492,6 +503,26 @@ fn replicas() -> Vec<Case> {
         ),
         ("a hold without replicas", of("holdSeconds", 60), None),
         ("a hold without end", of("holdSeconds", i32::MAX), None),
+        (
+            "a fallback without a hold",
+            with_fallback(of("holdSeconds", 0)),
+            None,
+        ),
+        (
+            "a fallback with a hold",
+            with_fallback(of("holdSeconds", 60)),
+            Some("fallback cannot be used with owners.primaries or a positive"),
+        ),
+        (
+            "a fallback with replicas",
+            with_fallback(of("primaries", 3)),
+            Some("fallback cannot be used with owners.primaries"),
+        ),
+        (
+            "a fallback with leases",
+            in_mode("Exclusive", with_fallback(of("holdSeconds", 0))),
+            Some("fallback cannot be used with ownership.mode Exclusive"),
+        ),
     ]
 }
 
@@ -510,6 +541,9 @@ pub fn make_room_for(cluster: &mut Value, at: &str) {
             "resources": spec["agent"]["resources"], "podOverrides": {}, "accessLog": true,
         });
         spec["balancing"] = json!({"keepSlotsInUse": {"idleSeconds": 60, "maxWaitSeconds": 600}});
+    } else if at == "/spec/router/fallback" {
+        spec["owners"]["holdSeconds"] = Value::Null;
+        spec["router"]["fallback"] = "pods".into();
     } else if at == "/spec/router/cookie" {
         spec["router"]["missingKey"] = "Assign".into();
         spec["router"]["cookie"] = json!({

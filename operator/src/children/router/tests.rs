@@ -17,7 +17,7 @@ fn a_router_gets_the_settings_of_the_spec_whatever_its_image() {
     let image = json!({"spec": {"containers": [{"name": "router", "image": "own:1"}]}});
     let router = json!({
         "key": {"cookie": "sid"}, "missingKey": "Assign", "drainSeconds": 9,
-        "responseTimeoutSeconds": 20,
+        "responseTimeoutSeconds": 20, "fallback": "pods",
         "accessLog": true, "connectionReuse": "Always", "cookie": {"setKey": true},
         "service": {"annotations": {"cloud.google.com/neg": "{}"}}, "podOverrides": image,
     });
@@ -33,6 +33,7 @@ fn a_router_gets_the_settings_of_the_spec_whatever_its_image() {
         ("MISSING_KEY", "Assign"),
         ("DRAIN_SECONDS", "9"),
         ("RESPONSE_TIMEOUT_SECONDS", "20"),
+        ("FALLBACK", "pods.team.svc"),
         ("IDLE_SECONDS", "60"),
         ("ACCESS_LOG", "true"),
         ("CONNECTION_REUSE", "Always"),
@@ -41,7 +42,7 @@ fn a_router_gets_the_settings_of_the_spec_whatever_its_image() {
         assert!(variables.contains(&variable), "{variable}");
     }
     let is_passed = |(_, name): &(_, &str)| variables.iter().any(|set| set["name"] == *name);
-    assert_eq!(newer_settings(&router).filter(is_passed).count(), 2);
+    assert_eq!(newer_settings(&router).filter(is_passed).count(), 4);
 }
 
 #[test]

@@ -22,6 +22,7 @@ status: {{conditions: [{{type: Ready, status: 'True'}}]}}"
             .map(|node| pod("slotmesh.dev/router: sessions", node))
             .collect(),
         owners: vec![pod("app: docs", "worker-1")],
+        fallback: Ok(None),
     }]);
     facts
 }
@@ -44,6 +45,40 @@ fn routers_on_one_node_are_named_if_there_is_another() {
         &["worker-2"],
     ] {
         assert!(is_ok(&with_routers_on(nodes), "routers"), "{nodes:?}");
+    }
+}
+
+#[test]
+fn the_fallback_must_be_a_headless_service_of_the_ready_owners() {
+    let with_service = |spec: Option<&str>| {
+        let mut facts = with_routers_on(&["worker-2"]);
+        let routed = &mut facts.routed.as_mut().unwrap()[0];
+        routed.cluster.spec.router.as_mut().unwrap().fallback = Some("pods".into());
+        routed.fallback = Ok(spec.map(|spec| from_yaml(&format!("spec: {{{spec}}}"))));
+        facts
+    };
+    assert!(is_ok(
+        &with_service(Some("clusterIP: None, selector: {app: docs}")),
+        "routers"
+    ));
+    for (spec, fault) in [
+        (None, "does not exist"),
+        (
+            Some("clusterIP: 10.0.0.1, selector: {app: docs}"),
+            "is not headless",
+        ),
+        (
+            Some("clusterIP: None, publishNotReadyAddresses: true"),
+            "not Ready",
+        ),
+        (
+            Some("clusterIP: None, selector: {app: shop}"),
+            "does not select the pod a",
+        ),
+        (Some("clusterIP: None"), "does not select the pod a"),
+    ] {
+        let (what, _) = finding(&with_service(spec), "routers");
+        assert!(what.contains(fault), "{what}");
     }
 }
 

@@ -1,0 +1,211 @@
+//! Decides which slots go to other pods than the map names, because no map comes to move them.
+//!
+//! A working operator replaces a dead owner within milliseconds. So an owner that stays
+//! unreachable, and that Kubernetes no longer lists, is itself the evidence that maps have stopped.
+//!
+//! | an owner with slots | its slots |
+//! |---|---|
+//! | accepts connections, listed or not | stay |
+//! | is unreachable, and listed | stay, as in a partition |
+//! | is unreachable for 2 s, and only other pods are listed | fall back |
+//! | has [vanished](crate::table::Pod::has_vanished) | fall back |
+//! | has fallen back in silence, and accepts connections again | fall back until it is listed, or has a newer map: it may be another pod |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use slotmesh_map::slot::Slot;
+use tokio::time::Instant;
+
+use crate::hash;
+use crate::table::{Pod, Table};
+
+/// Longer than an operator needs for a failover, also after the loss of a node.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
+/// How long the last list of pods is used while lookups fail.
+const LIST_LASTS: Duration = Duration::from_secs(60);
+
+/// The outcome of the router's own attempt to connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dial {
+    Accepted,
+    Refused,
+    /// Nothing has responded at the address.
+    Silent,
+}
+
+/// Attempts to connect to one address that have failed in a row.
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    since: Instant,
+    is_silent: bool,
+}
+
+/// What the router has found out by itself. It is empty while all owners respond.
+#[derive(Debug, Default)]
+pub struct Fallback {
+    outages: BTreeMap<SocketAddr, Outage>,
+    /// The owners that have fallen back in silence, each with the version of its map then.
+    distrusted: BTreeMap<String, (u32, u64)>,
+    /// The Ready pods of the Service, and when DNS named them.
+    listed: Option<(BTreeSet<IpAddr>, Instant)>,
+}
+
+/// How requests are to deviate from the map.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Overlay {
+    /// The UIDs of the owners whose slots fall back.
+    gone: BTreeSet<String>,
+    /// Those among them whose addresses must not be tried, even if no substitute is left.
+    distrusted: BTreeSet<String>,
+    /// The pods that take these slots.
+    substitutes: Vec<IpAddr>,
+    /// The addresses at which running requests will never end by themselves.
+    pub silent: BTreeSet<SocketAddr>,
+}
+
+impl Fallback {
+    /// Takes the outcome of an attempt that has begun at that time.
+    pub fn note_dial(&mut self, began: Instant, address: SocketAddr, dial: Dial) {
+        if dial == Dial::Accepted {
+            self.outages.remove(&address);
+            return;
+        }
+        let since = self
+            .outages
+            .get(&address)
+            .map_or(began, |outage| outage.since);
+        let is_silent = dial == Dial::Silent;
+        self.outages.insert(address, Outage { since, is_silent });
+    }
+
+    pub fn note_listed(&mut self, now: Instant, pods: BTreeSet<IpAddr>) {
+        self.listed = Some((pods, now));
+    }
+
+    /// The addresses to try again.
+    pub fn unreachable(&self) -> impl Iterator<Item = SocketAddr> {
+        self.outages.keys().copied()
+    }
+
+    /// Whether the list of pods could change a decision.
+    pub fn needs_list(&self, table: &Table) -> bool {
+        owners(table).any(|pod| self.is_in_doubt(pod))
+    }
+
+    fn is_in_doubt(&self, pod: &Pod) -> bool {
+        pod.has_vanished
+            || self.outages.contains_key(&pod.address)
+            || self.distrusted.contains_key(&pod.uid)
+    }
+
+    /// The overlay for the table that the maps give.
+    pub fn decide(&mut self, now: Instant, table: &Table) -> Overlay {
+        self.listed.take_if(|(_, at)| now >= *at + LIST_LASTS);
+        let listed = self
+            .listed
+            .clone()
+            .map(|(pods, _)| pods)
+            .unwrap_or_default();
+        self.forget_the_past(table, &listed);
+
+        let has_lasted = |outage: &Outage| now >= outage.since + UNREACHABLE_AFTER;
+        let mut overlay = Overlay::default();
+        for pod in owners(table) {
+            let is_unlisted = !listed.is_empty() && !listed.contains(&pod.address.ip());
+            let outage = self
+                .outages
+                .get(&pod.address)
+                .filter(|outage| has_lasted(outage) && is_unlisted);
+            if outage.is_some_and(|outage| outage.is_silent) {
+                self.distrusted.insert(pod.uid.clone(), pod.map_version);
+            }
+            if self.distrusted.contains_key(&pod.uid) || pod.has_vanished {
+                overlay.distrusted.insert(pod.uid.clone());
+                overlay.silent.insert(pod.address);
+            } else if outage.is_none() {
+                continue;
+            }
+            overlay.gone.insert(pod.uid.clone());
+        }
+        if overlay.gone.is_empty() {
+            return overlay;
+        }
+
+        // One lost packet must not move a substitute's keys, but a refusal is certain.
+        let mut substitutes = listed;
+        for (address, outage) in &self.outages {
+            let is_out = has_lasted(outage) || !outage.is_silent;
+            if is_out && substitutes.remove(&address.ip()) && outage.is_silent {
+                overlay.silent.insert(*address);
+            }
+        }
+        overlay.substitutes = substitutes.into_iter().collect();
+        overlay
+    }
+
+    fn forget_the_past(&mut self, table: &Table, listed: &BTreeSet<IpAddr>) {
+        self.distrusted.retain(|uid, version| {
+            owners(table).any(|pod| {
+                pod.uid == *uid
+                    && pod.map_version == *version
+                    && !listed.contains(&pod.address.ip())
+            })
+        });
+        let may_need_substitutes = self.needs_list(table);
+        self.outages.retain(|address, _| {
+            owners(table).any(|pod| pod.address == *address)
+                || may_need_substitutes && listed.contains(&address.ip())
+        });
+    }
+}
+
+impl Overlay {
+    /// The table with substitutes in place of the owners that are gone. `None` if it stays as it
+    /// is.
+    pub fn apply(&self, mapped: &Table) -> Option<Table> {
+        let mut gone = owners(mapped)
+            .filter(|pod| self.gone.contains(&pod.uid))
+            .peekable();
+        gone.peek()?;
+        let mut table = mapped.clone();
+        for pod in &mut table.pods {
+            pod.has_vanished |= self.distrusted.contains(&pod.uid);
+        }
+        for owner in gone {
+            // A dual-stack Service lists each pod twice.
+            let candidates: Vec<(u64, IpAddr)> = self
+                .substitutes
+                .iter()
+                .filter(|ip| ip.is_ipv4() == owner.address.is_ipv4())
+                .map(|ip| (hash::fingerprint(ip.to_string().as_bytes()).into(), *ip))
+                .collect();
+            let mut shares: BTreeMap<IpAddr, Vec<Slot>> = BTreeMap::new();
+            for slot in owner.slots.iter() {
+                if let Some(ip) = rendezvous(slot, &candidates) {
+                    shares.entry(ip).or_default().push(slot);
+                }
+            }
+            for (ip, slots) in shares {
+                table.substitute(owner, SocketAddr::new(ip, owner.address.port()), &slots);
+            }
+        }
+        Some(table)
+    }
+}
+
+fn owners(table: &Table) -> impl Iterator<Item = &Pod> {
+    table.pods.iter().filter(|pod| !pod.slots.is_empty())
+}
+
+/// The candidate with the highest hash for this slot. Each comes with a hash of its address.
+fn rendezvous(slot: Slot, candidates: &[(u64, IpAddr)]) -> Option<IpAddr> {
+    candidates
+        .iter()
+        .max_by_key(|(fingerprint, _)| hash::mix(u64::from(slot.number()) << 32 | fingerprint))
+        .map(|(_, ip)| *ip)
+}
+
+#[cfg(test)]
+mod tests;

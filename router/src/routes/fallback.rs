@@ -1,0 +1,148 @@
+//! Gives [`Fallback`] what it decides by: the router's own attempts to connect, and DNS.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::net::lookup_host;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+
+use super::Routes;
+use crate::fallback::{Dial, Fallback};
+use crate::sockets;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// A slower lookup counts in a later round.
+const LOOKUP_WAIT: Duration = Duration::from_millis(200);
+
+/// Where the Ready pods are listed.
+#[derive(Clone, Debug)]
+pub struct PodList {
+    /// The DNS name of a headless Service.
+    pub service: String,
+    /// Replaces DNS in tests.
+    pub file: Option<PathBuf>,
+}
+
+pub async fn run(routes: watch::Sender<Arc<Routes>>, list: PodList) {
+    let mut fallback = Fallback::default();
+    let mut lookups = JoinSet::new();
+    let mut failed_lookups = 0_u32;
+    let mut rounds = interval(PERIOD);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        // Rounds count from their scheduled times, so that two are never slightly less than 2 s.
+        let began = rounds.tick().await;
+        let mut addresses = routes.borrow().suspects(began);
+        addresses.extend(fallback.unreachable());
+        for (address, dial) in join_all(addresses.into_iter().map(dial)).await {
+            fallback.note_dial(began, address, dial);
+        }
+
+        if lookups.is_empty() && fallback.needs_list(&routes.borrow().mapped) {
+            lookups.spawn(list.clone().read());
+        }
+        match timeout(LOOKUP_WAIT, lookups.join_next()).await {
+            Ok(Some(Ok(Ok(pods)))) => {
+                failed_lookups = 0;
+                fallback.note_listed(Instant::now(), pods);
+            }
+            Ok(Some(Ok(Err(error)))) => {
+                failed_lookups = failed_lookups.saturating_add(1);
+                if failed_lookups.is_power_of_two() {
+                    tracing::warn!(
+                        service = list.service,
+                        %error,
+                        "the fallback's Service has no Ready pod, or cannot be resolved; see \
+                         `kubectl slotmesh doctor`"
+                    );
+                }
+            }
+            _ => {}
+        }
+
+        routes.send_if_modified(|routes| {
+            let overlay = fallback.decide(Instant::now(), &routes.mapped);
+            let has_changed = overlay != routes.overlay;
+            if has_changed {
+                *routes = Arc::new(routes.with_overlay(&overlay));
+            }
+            has_changed
+        });
+    }
+}
+
+impl Routes {
+    /// The pods with slots that may be unreachable. Open connections hide a lost node, so an
+    /// unanswered request is reason enough. Call it once in each [`PERIOD`].
+    fn suspects(&self, now: Instant) -> BTreeSet<SocketAddr> {
+        self.table
+            .pods
+            .iter()
+            .zip(&self.upstreams)
+            .filter(|(pod, upstream)| {
+                let is_suspect = upstream.unanswered.has_outlasted_last_check()
+                    || upstream.was_unreachable_since(now - PERIOD)
+                    || pod.unhealthy;
+                is_suspect && !pod.slots.is_empty() && !pod.has_vanished
+            })
+            .map(|(pod, _)| pod.address)
+            .collect()
+    }
+
+    /// The names of the owners whose slots fall back.
+    fn replaced_owners(&self) -> BTreeSet<&str> {
+        self.mapped
+            .pods
+            .iter()
+            .zip(&self.table.pods)
+            .filter(|(mapped, routed)| !mapped.slots.is_empty() && routed.slots.is_empty())
+            .map(|(pod, _)| pod.name.as_str())
+            .collect()
+    }
+}
+
+pub(super) fn log_change(before: &Routes, after: &Routes) {
+    let (before, after) = (before.replaced_owners(), after.replaced_owners());
+    for owner in after.difference(&before) {
+        tracing::warn!(
+            owner,
+            "a fallback begins: this owner is gone, and no map has replaced it"
+        );
+    }
+    for owner in before.difference(&after) {
+        tracing::info!(owner, "a fallback ends");
+    }
+}
+
+async fn dial(address: SocketAddr) -> (SocketAddr, Dial) {
+    let outcome = match sockets::connect(address).await {
+        Ok(_) => Dial::Accepted,
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Dial::Refused,
+        Err(_) => Dial::Silent,
+    };
+    (address, outcome)
+}
+
+impl PodList {
+    async fn read(self) -> io::Result<BTreeSet<IpAddr>> {
+        if let Some(file) = &self.file {
+            return read_file(file);
+        }
+        let addresses = lookup_host((self.service, 0)).await?;
+        Ok(addresses.map(|address| address.ip()).collect())
+    }
+}
+
+fn read_file(file: &Path) -> io::Result<BTreeSet<IpAddr>> {
+    std::fs::read_to_string(file)?
+        .lines()
+        .map(|line| line.parse().map_err(io::Error::other))
+        .collect()
+}
