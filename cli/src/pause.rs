@@ -66,11 +66,15 @@ fn confirmation(paused: bool, namespace: &str, name: &str) -> Vec<Line> {
         return vec![Line::new().add(Style::Good, text).wrapped(2)];
     }
     let text = format!(
-        "{name}: paused. No slots will move, and no agents can join. Agents still detect failures \
-         and, except in Exclusive mode, choose provisional owners"
+        "{name}: paused. New pods will get no slots, so a rollout or an autoscaler can cause an \
+         outage. No agents can join. Agents still detect failures and, except in Exclusive mode, \
+         choose provisional owners"
     );
+    let advice = "To stop only the balancing, resume and set spec.balancing.mode to Disabled. Failed \
+                  and replaced pods then still hand over their slots";
     vec![
         Line::new().add(Style::Wait, text).wrapped(2),
+        Line::new().add(Style::Act, advice).wrapped(2),
         Line::command(
             "undo:  ",
             format!("kubectl slotmesh resume {name} -n {namespace}"),

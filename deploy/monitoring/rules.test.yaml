@@ -501,6 +501,27 @@ tests:
     promql_expr_test:
       - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshRouterFallback"}', value: 1}]}
 
+  - name: one cluster is paused for 20 minutes, and one is forgotten
+    interval: 30s
+    input_series:
+      - {series: 'slotmesh_operator_leader{namespace="slotmesh-system", pod="a"}', values: '1+0x120'}
+      - {series: 'slotmesh_cluster_paused{namespace="web", gossipcluster="brief", pod="a"}', values: '1+0x39 0+0x80'}
+      - {series: 'slotmesh_cluster_paused{namespace="web", gossipcluster="docs", pod="a"}', values: '1+0x120'}
+    alert_rule_test:
+      - {eval_time: 29m, alertname: SlotMeshClusterPaused}
+      - eval_time: 30m
+        alertname: SlotMeshClusterPaused
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: web, gossipcluster: docs}
+            exp_annotations:
+              summary: A cluster has been paused for long.
+              description: >-
+                web/docs has been paused for 30 minutes. New pods get no slots, so a rollout or an autoscaler can cause
+                an outage.
+              runbook_url: docs/runbooks.md#slotmeshclusterpaused
+    promql_expr_test:
+      - {<<: *fired, exp_samples: [{labels: '{alertname="SlotMeshClusterPaused"}', value: 1}]}
+
   - name: one cluster waits for a pod with its disk, and one for a minute only
     interval: 30s
     input_series:

@@ -236,9 +236,12 @@ async fn run_steps(
     )
     .await;
     let outdated = rollout.agents.as_ref().map_or(0, |agents| agents.outdated);
-    memory
-        .series
-        .show(&next, outdated, report.selection.as_ref());
+    memory.series.show(
+        &next,
+        cluster.is_paused(),
+        outdated,
+        report.selection.as_ref(),
+    );
     let write_after = status::write(context, &cached, id, next, &mut memory.status).await;
     let lacks_pods = memory.status.lacks_agent_pods() && !cluster.is_paused();
     let create_after = memory.retry.follow(context, id, lacks_pods).await;
@@ -283,7 +286,7 @@ async fn report_unreadable(
             tracing::warn!(cluster = %id, %error, "the status was not written");
             Error::Transient(error.to_string())
         })?;
-    memory.series.show(&status, 0, None);
+    memory.series.show(&status, false, 0, None);
     Ok(Action::await_change())
 }
 

@@ -243,6 +243,18 @@ groups:
             for 15 minutes. The condition Stalled says why.
           runbook_url: docs/runbooks.md#slotmeshclusterstalled
 
+      - alert: SlotMeshClusterPaused
+        expr: max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_paused[3m])) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: A cluster has been paused for long.
+          description: >-
+            {{ $labels.namespace }}/{{ $labels.gossipcluster }} has been paused for 30 minutes. New pods get no slots, so a
+            rollout or an autoscaler can cause an outage.
+          runbook_url: docs/runbooks.md#slotmeshclusterpaused
+
       - alert: SlotMeshOverloaded
         expr: |
           max by (cluster, namespace, gossipcluster) (last_over_time(slotmesh_cluster_overloaded[3m])) == 1

@@ -31,6 +31,7 @@ type Gauge = (&'static str, &'static str, fn(&Shown<'_>) -> i64);
 /// What the gauges are read from.
 struct Shown<'a> {
     status: &'a GossipClusterStatus,
+    is_paused: bool,
     outdated_agents: i32,
     selection: Option<&'a Selection>,
 }
@@ -55,7 +56,7 @@ impl Shown<'_> {
     }
 }
 
-const GAUGES: [Gauge; 22] = [
+const GAUGES: [Gauge; 23] = [
     (
         "slotmesh_cluster_ready",
         "1 while every slot has a live owner and, with spec.router, a router is available \
@@ -66,6 +67,11 @@ const GAUGES: [Gauge; 22] = [
         "slotmesh_cluster_frozen",
         "1 while the operator refuses to move slots (condition Frozen).",
         |cluster| cluster.is_true(types::FROZEN),
+    ),
+    (
+        "slotmesh_cluster_paused",
+        "1 while spec.paused is set, so that new pods get no slots.",
+        |cluster| cluster.is_paused.into(),
     ),
     (
         "slotmesh_cluster_degraded",
@@ -337,11 +343,13 @@ impl Series {
     pub(crate) fn show(
         &mut self,
         status: &GossipClusterStatus,
+        is_paused: bool,
         outdated_agents: i32,
         selection: Option<&Selection>,
     ) {
         let shown = Shown {
             status,
+            is_paused,
             outdated_agents,
             selection,
         };

@@ -28,7 +28,7 @@ fn families() -> Vec<MetricFamily> {
         packet_loss: vec![Default::default()],
         ..Default::default()
     };
-    series.show(&status, 0, None);
+    series.show(&status, false, 0, None);
     let families = metrics.registry().gather();
     let ours = |family: &MetricFamily| !family.name().starts_with("process_");
     families.into_iter().filter(ours).collect()
@@ -134,7 +134,7 @@ fn a_cluster_shows_while_it_is_led() {
         ],
     }))
     .unwrap();
-    series.show(&status, 2, None);
+    series.show(&status, true, 2, None);
     metrics.clusters.moved(&cluster(), "OwnersFailed", 5, 3);
     let labels = "{gossipcluster=\"sessions\",namespace=\"shop\"}";
     let cause =
@@ -150,6 +150,7 @@ fn a_cluster_shows_while_it_is_led() {
         format!("slotmesh_cluster_ready_replicas{labels} 1"),
         format!("slotmesh_cluster_slots_without_replica{labels} 7"),
         format!("slotmesh_cluster_outdated_agents{labels} 2"),
+        format!("slotmesh_cluster_paused{labels} 1"),
         format!(
             "slotmesh_cluster_moved_slots_total{} 5",
             cause("owners_failed")
@@ -162,12 +163,13 @@ fn a_cluster_shows_while_it_is_led() {
     assert!(text().contains("to_node=\"worker-1\",to_zone=\"\"} 0.02"));
     series.show(
         &GossipClusterStatus::default(),
+        false,
         0,
         Some(&Selection::default()),
     );
     assert!(text().contains(&format!("no_pods_selected{labels} 1")));
     assert!(!text().contains("worker-1"), "{}", text());
-    series.show(&status, 2, None);
+    series.show(&status, true, 2, None);
     drop(series);
     assert!(!text().contains("sessions"), "{}", text());
 }
