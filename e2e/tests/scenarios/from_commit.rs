@@ -4,6 +4,7 @@
 
 mod installation;
 pub mod routers;
+pub mod tokens;
 
 use std::cell::Cell;
 use std::time::Instant;

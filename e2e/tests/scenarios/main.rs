@@ -183,6 +183,7 @@ const BUSY: &[Scenario] = &[
     ("peers_sessions", "make test-peers: Socket.IO, beside HAProxy with a cookie", |s| Box::pin(peers::run(s, Application::Sessions))),
     ("from_agents", "make test-upgrade: agents own the slots, in two cells", |s| Box::pin(from_commit::agents(s))),
     ("from_mixed", "make test-upgrade: agents of both commits in one cell die and join", |s| Box::pin(from_commit::mixed(s))),
+    ("from_tokens", "make test-upgrade: a paused cell with agents of both commits uses up its tokens", |s| Box::pin(from_commit::tokens::run(s))),
     ("from_pods", "make test-upgrade: pods own the slots, under requests", |s| Box::pin(from_commit::pods(s))),
     ("from_routers", "make test-upgrade: pinned routers keep their pods and visitors, and the status names what they lack", |s| Box::pin(from_commit::routers::run(s))),
     ("from_cells", "make test-upgrade: pods in two cells, followed by the clients of that commit", |s| Box::pin(from_commit::cells(s))),
