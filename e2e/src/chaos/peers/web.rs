@@ -38,6 +38,8 @@ const HINDERED: StockClient = StockClient {
 const NOTES_IMAGE: &str = "peers/notes";
 /// A server follows an [`Order`] within this time.
 pub(super) const ORDER_LAG: Duration = Duration::from_millis(400);
+/// The Service of the routers' fallback.
+const HEADLESS: &str = "with-pods";
 const PODS: usize = 2;
 const REQUESTS_PER_SECOND: u32 = 10;
 const SESSIONS: u32 = 12;
@@ -184,6 +186,9 @@ fn spec(application: Application) -> Value {
             "router": {"key": {"cookie": "route"}, "missingKey": "Assign"},
             "balancing": {"keepSlotsInUse": {"idleSeconds": 600}},
         }),
+        Application::Requests => {
+            json!({"router": {"key": {"pathSegment": 2}, "fallback": HEADLESS}})
+        }
         _ => json!({"router": {"key": {"pathSegment": 2}}}),
     };
     json_patch::merge(
@@ -268,6 +273,11 @@ impl<'a> Web<'a> {
         let pods = ready_addresses(&ready_pods(stage, side).await?);
         let front = match (side, application) {
             (Side::SlotMesh, _) => {
+                let headless = json!({
+                    "apiVersion": "v1", "kind": "Service", "metadata": {"name": HEADLESS},
+                    "spec": {"clusterIP": "None", "selector": {"app": workload.0}},
+                });
+                apply(&test_cluster.plane, &headless).await?;
                 test_cluster
                     .apply_cluster(workload.0, &spec(application))
                     .await?;

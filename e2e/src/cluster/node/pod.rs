@@ -294,6 +294,15 @@ impl PodWorker {
                 *value = url;
             }
         }
+        let pod_list = program
+            .environment
+            .iter()
+            .find(|(name, _)| name == "SLOTMESH_ROUTER_FALLBACK")
+            .and_then(|(_, service)| self.host.services.pod_list(&self.host, service));
+        if let Some(file) = pod_list {
+            let name = "SLOTMESH_ROUTER_FALLBACK_FILE".to_owned();
+            program.environment.push((name, file.display().to_string()));
+        }
         // Read before the process starts: every order from here on is meant for this process.
         let mut done = *self.verbs.borrow_and_update();
         let mut process = self.start(&program)?;

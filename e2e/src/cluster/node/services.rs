@@ -1,15 +1,17 @@
 //! Services of process nodes. Their pods have loopback addresses, which Kubernetes refuses as
 //! endpoints, and there is no DNS. So where the environment of a pod names a Service of its
 //! namespace by URL, the pod gets an address of its own node instead, which leads to a ready pod of
-//! that Service: one on the same node, if there is one.
+//! that Service: one on the same node, if there is one. A router's fallback gets a file instead of
+//! DNS.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Pod, Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::ListParams;
 use kube::core::Selector;
@@ -18,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::Host;
+use super::{Host, write_whole};
 
 /// While connections arrive, the pods of their Service are read this often.
 const READ_PERIOD: Duration = Duration::from_millis(500);
@@ -29,6 +31,7 @@ const OUTDATED_AFTER: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Services {
     open: Mutex<BTreeMap<(String, String), SocketAddr>>,
+    listed: Mutex<BTreeSet<PathBuf>>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -59,6 +62,30 @@ impl Services {
             }
         };
         Some(format!("http://{address}"))
+    }
+
+    /// A file that lists the Ready pods of a Service, given as `NAME.NAMESPACE.svc`.
+    pub(super) fn pod_list(&self, host: &Host, dns_name: &str) -> Option<PathBuf> {
+        let (name, namespace) = dns_name.strip_suffix(".svc")?.split_once('.')?;
+        let file = host.folder.join(dns_name);
+        if self.listed.lock().insert(file.clone()) {
+            let (client, file) = (host.admin.clone(), file.clone());
+            let (namespace, name) = (namespace.to_owned(), name.to_owned());
+            self.tasks.lock().spawn(async move {
+                loop {
+                    if let Ok((_, pods)) = ready_pods(&client, &namespace, &name).await {
+                        let lines: String = pods
+                            .iter()
+                            .filter_map(|pod| Some(pod.status.as_ref()?.pod_ip.clone()? + "\n"))
+                            .collect();
+                        // The next round tries again.
+                        let _ = write_whole(&file, lines.as_bytes());
+                    }
+                    tokio::time::sleep(READ_PERIOD).await;
+                }
+            });
+        }
+        Some(file)
     }
 }
 
@@ -139,25 +166,14 @@ impl Served {
 
     /// Addresses of its ready pods, those on this node first.
     async fn pods(&self) -> Result<Vec<SocketAddr>> {
-        let services: Api<Service> = Api::namespaced(self.client.clone(), &self.namespace);
-        let spec = services
-            .get(&self.name)
-            .await?
-            .spec
-            .context("a Service without spec")?;
+        let (spec, pods) = ready_pods(&self.client, &self.namespace, &self.name).await?;
         let mut ports = spec.ports.iter().flatten();
         let port = ports
             .find(|port| port.port == self.port)
             .context("no such port")?;
-        let selector: Selector = spec.selector.unwrap_or_default().into_iter().collect();
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &self.namespace);
-        let pods = pods
-            .list(&ListParams::default().labels_from(&selector))
-            .await?;
         let here = self.host.upgrade().map(|host| host.node.clone());
         let mut ready: Vec<(bool, SocketAddr)> = pods
             .iter()
-            .filter(|pod| is_ready(pod))
             .filter_map(|pod| {
                 let elsewhere = pod.spec.as_ref()?.node_name != here;
                 Some((
@@ -169,6 +185,28 @@ impl Served {
         ready.sort();
         Ok(ready.into_iter().map(|(_, address)| address).collect())
     }
+}
+
+async fn ready_pods(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<(ServiceSpec, Vec<Pod>)> {
+    let spec = Api::<Service>::namespaced(client.clone(), namespace)
+        .get(name)
+        .await?
+        .spec
+        .context("a Service without spec")?;
+    let selector: Selector = spec
+        .selector
+        .clone()
+        .unwrap_or_default()
+        .into_iter()
+        .collect();
+    let pods = Api::<Pod>::namespaced(client.clone(), namespace)
+        .list(&ListParams::default().labels_from(&selector))
+        .await?;
+    Ok((spec, pods.into_iter().filter(is_ready).collect()))
 }
 
 fn is_ready(pod: &Pod) -> bool {
