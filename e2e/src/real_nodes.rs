@@ -36,6 +36,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::cluster::test_cluster::TestCluster;
@@ -65,6 +66,7 @@ pub struct RealNodes {
     fabric: Arc<Fabric>,
     _network: Network,
     _dns: JoinSet<()>,
+    dns_lag: watch::Sender<Duration>,
     // Only one run at a time may have real nodes on a machine.
     _lock: File,
 }
@@ -97,12 +99,14 @@ impl RealNodes {
             machine.power_on().await?;
             machines.insert(name, machine);
         }
+        let (dns_lag, lag) = watch::channel(Duration::ZERO);
         let mut nodes = Self {
             machines,
             imported: BTreeSet::new(),
             fabric: test_cluster.fabric()?.clone(),
             _network: network,
-            _dns: dns::serve(test_cluster.plane.client(), shared.fabric.family).await?,
+            _dns: dns::serve(test_cluster.plane.client(), shared.fabric.family, lag).await?,
+            dns_lag,
             _lock: lock,
         };
         nodes.wait_ready(test_cluster).await?;
@@ -198,6 +202,11 @@ impl RealNodes {
             machine.power_on().await?;
         }
         Ok(())
+    }
+
+    /// Lets the cluster DNS show further changes of endpoints so much later, as a cache would.
+    pub fn delay_dns(&self, lag: Duration) {
+        self.dns_lag.send_replace(lag);
     }
 
     /// Drops all packets from and to a node until [`RealNodes::heal`]; no sender gets an error.

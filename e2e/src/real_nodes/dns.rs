@@ -1,8 +1,9 @@
-//! The cluster DNS of real nodes: one address for each Service, and for each named pod of a
-//! headless one (RFC 1035, section 4.1). It runs in the harness, so it outlives any node.
+//! The cluster DNS of real nodes: the address of each Service, or the pods of a headless one, all
+//! or by name (RFC 1035, section 4.1). It runs in the harness, so it outlives any node.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::StreamExt;
@@ -12,7 +13,9 @@ use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
 use tokio::net::UdpSocket;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 use crate::host::network::{Family, UPLINK_HARNESS};
 use crate::host::run_folder::RunFolder;
@@ -24,8 +27,15 @@ const IPV4: [u8; 4] = [0, 1, 0, 1];
 const IPV6: [u8; 4] = [0, 28, 0, 1];
 const NO_SUCH_NAME: u8 = 3;
 
-/// Answers until the tasks are dropped.
-pub(super) async fn serve(client: Client, family: Family) -> Result<JoinSet<()>> {
+/// So many IPv6 addresses fit into a response over UDP.
+const ADDRESSES_MAX: usize = 14;
+
+/// Answers until the tasks are dropped. It learns of endpoints late by `lag`.
+pub(super) async fn serve(
+    client: Client,
+    family: Family,
+    lag: watch::Receiver<Duration>,
+) -> Result<JoinSet<()>> {
     let socket = UdpSocket::bind((family.address(UPLINK_HARNESS), 53))
         .await
         .context("the port of the cluster DNS")?;
@@ -41,17 +51,24 @@ pub(super) async fn serve(client: Client, family: Family) -> Result<JoinSet<()>>
             .reflect(writer)
             .for_each(|_| async {}),
     );
-    let (slices, writer) = reflector::store();
+    let (slices, mut writer) = reflector::store();
     let events = watcher(
         Api::<EndpointSlice>::all(client),
         watcher::Config::default(),
     );
-    tasks.spawn(
-        events
-            .default_backoff()
-            .reflect(writer)
-            .for_each(|_| async {}),
-    );
+    let (delay, mut delayed) = mpsc::unbounded_channel();
+    tasks.spawn(events.default_backoff().for_each(move |event| {
+        let _ = delay.send((Instant::now() + *lag.borrow(), event));
+        async {}
+    }));
+    tasks.spawn(async move {
+        while let Some((due, event)) = delayed.recv().await {
+            sleep_until(due).await;
+            if let Ok(event) = event {
+                writer.apply_watcher_event(&event);
+            }
+        }
+    });
     tasks.spawn(async move {
         let mut query = [0; 512];
         while let Ok((length, pod)) = socket.recv_from(&mut query).await {
@@ -78,13 +95,21 @@ fn answer(
         at += 1 + length;
     }
     let question = query.get(HEADER_BYTES..=at + IPV4.len())?;
-    let address = address_of(&labels.join("."), services, slices);
-    let code = if address.is_some() { 0 } else { NO_SUCH_NAME };
-    let address = address.map(|address| match address {
-        IpAddr::V4(address) => (IPV4, 4, address.octets().to_vec()),
-        IpAddr::V6(address) => (IPV6, 16, address.octets().to_vec()),
-    });
-    let address = address.filter(|(kind, ..)| question.ends_with(kind));
+    let addresses = addresses_of(&labels.join("."), services, slices).unwrap_or_default();
+    let code = if addresses.is_empty() {
+        NO_SUCH_NAME
+    } else {
+        0
+    };
+    let records: Vec<_> = addresses
+        .into_iter()
+        .map(|address| match address {
+            IpAddr::V4(address) => (IPV4, 4, address.octets().to_vec()),
+            IpAddr::V6(address) => (IPV6, 16, address.octets().to_vec()),
+        })
+        .filter(|(kind, ..)| question.ends_with(kind))
+        .take(ADDRESSES_MAX)
+        .collect();
     // The flags of an authoritative answer, then the number of entries in each of four sections.
     let header = [
         0x85,
@@ -92,14 +117,14 @@ fn answer(
         0,
         1,
         0,
-        address.is_some().into(),
+        records.len().try_into().ok()?,
         0,
         0,
         0,
         0,
     ];
     let mut answer = [query.get(..2)?, &header, question].concat();
-    if let Some((kind, length, octets)) = address {
+    for (kind, length, octets) in records {
         let (name_of_question, seconds) = ([0xc0, 12], [0, 0, 0, 5]);
         answer.extend(
             [
@@ -115,11 +140,11 @@ fn answer(
     Some(answer)
 }
 
-fn address_of(
+fn addresses_of(
     name: &str,
     services: &Store<Service>,
     slices: &Store<EndpointSlice>,
-) -> Option<IpAddr> {
+) -> Option<Vec<IpAddr>> {
     let mut labels = name
         .strip_suffix(DOMAIN)?
         .strip_suffix(".svc.")?
@@ -127,7 +152,7 @@ fn address_of(
     let (namespace, name, pod) = (labels.next()?, labels.next()?, labels.next());
     let service = services.get(&ObjectRef::new(name).within(namespace))?;
     if let Ok(address) = service.spec.as_ref()?.cluster_ip.as_ref()?.parse() {
-        return pod.is_none().then_some(address);
+        return pod.is_none().then(|| vec![address]);
     }
     let slices = slices.state();
     let own = slices.iter().filter(|slice| {
@@ -136,14 +161,16 @@ fn address_of(
             .iter()
             .any(|owner| Some(&owner.uid) == service.metadata.uid.as_ref())
     });
-    let endpoint = own.flat_map(|slice| &slice.endpoints).find(|endpoint| {
+    let endpoints = own.flat_map(|slice| &slice.endpoints).filter(|endpoint| {
         let ready = endpoint
             .conditions
             .as_ref()
             .and_then(|conditions| conditions.ready);
         ready != Some(false) && (pod.is_none() || endpoint.hostname.as_deref() == pod)
-    })?;
-    endpoint.addresses.first()?.parse().ok()
+    });
+    endpoints
+        .map(|endpoint| endpoint.addresses.first()?.parse().ok())
+        .collect()
 }
 
 /// The words that run a program of this machine with the resolver of a pod in that namespace.

@@ -253,6 +253,15 @@ impl Fixture {
     /// # Errors
     /// When that does not happen in time.
     pub async fn kill_without_operator(&self, per_second: u32) -> Result<Tally> {
+        self.without_operator(async || self.kill(per_second).await)
+            .await
+    }
+
+    /// Runs `body` while no operator runs, and starts the operators again afterwards.
+    ///
+    /// # Errors
+    /// When `body` fails, or the operators do not end or return in time.
+    pub async fn without_operator<T>(&self, body: impl AsyncFnOnce() -> Result<T>) -> Result<T> {
         self.scale_operators(0).await?;
         wait::until("the operators to be gone", DEADLINE, async || {
             Ok(self
@@ -263,10 +272,10 @@ impl Fixture {
                 .then_some(()))
         })
         .await?;
-        let killed = self.kill(per_second).await;
+        let outcome = body().await;
         self.scale_operators(2).await?;
         self.whole().await?;
-        killed
+        outcome
     }
 
     async fn scale_operators(&self, replicas: u8) -> Result<()> {

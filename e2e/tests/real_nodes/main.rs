@@ -14,6 +14,7 @@ mod busy_pod;
 mod cells;
 mod deleted_node;
 mod failures;
+mod fallback;
 mod firewalls;
 mod first_day;
 mod ingress;
@@ -31,6 +32,7 @@ mod tutorial;
 mod valkey;
 mod valkey_chart;
 mod valkey_disks;
+mod vanished;
 
 use std::panic::AssertUnwindSafe;
 use std::process::ExitCode;
@@ -83,7 +85,7 @@ impl Form {
 
 /// In the order in which they run. Each must leave a cluster in which every agent is a member.
 #[rustfmt::skip]
-const SCENARIOS: [Scenario; 38] = [
+const SCENARIOS: [Scenario; 40] = [
     ("look_ups", "pods and nodes look keys up by the Service's address", Short, |s| Box::pin(first_day::look_ups(s))),
     ("port_forward", "kubectl port-forward to an agent, the Service, an operator and a router", Short, |s| Box::pin(first_day::port_forward(s))),
     ("helm_test", "helm test --logs", Short, |s| Box::pin(first_day::helm_test(s))),
@@ -105,6 +107,8 @@ const SCENARIOS: [Scenario; 38] = [
         replicas", Long, |s| Box::pin(valkey_disks::run(s))),
     ("two_clusters", "a second cluster on the same nodes comes and goes", Long, |s| Box::pin(first_day::two_clusters(s))),
     ("router", "routers are replaced under requests, and the node of one loses its power", Long, |s| Box::pin(router::run(s))),
+    ("router_fallback", "all pods are replaced while no maps come, beside a Service and HAProxy", Long, |s| Box::pin(fallback::run(s))),
+    ("reused_address", "without an operator, a deleted pod's address is avoided, and blips heal", Long, |s| Box::pin(vanished::run(s))),
     ("yjs_example", "the commands of examples/yjs, as its README has them", Long, |s| Box::pin(first_day::yjs_example(s))),
     ("ingress_rollout", "HTTP, WebSocket and gRPC behind Traefik, while pods and routers are \
         replaced", Long, |s| Box::pin(ingress::rollout(s))),
@@ -129,10 +133,12 @@ const SCENARIOS: [Scenario; 38] = [
         install upgrades", Bare, |s| Box::pin(registry::run(s))),
 ];
 /// The images that scenarios need, by the beginning of their names.
-const IMAGES: [(&str, &[&StockImage]); 10] = [
+const IMAGES: [(&str, &[&StockImage]); 12] = [
     ("yjs", &[&NODE]),
     ("ingress", &[&TRAEFIK, &NODE]),
     ("mcp", &[&PYTHON]),
+    ("router_fallback", &[&PYTHON]),
+    ("reused_address", &[&PYTHON]),
     ("tutorial", &[&PYTHON]),
     ("registry", &[&PYTHON]),
     ("firewall_", &[&PYTHON]),
