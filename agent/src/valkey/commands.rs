@@ -119,19 +119,34 @@ impl Connection {
         Ok(())
     }
 
-    /// See [`ServerAnswer::keys_of_primary`]. Counting by slot takes a large response, so it is
-    /// done only for a replica that may have keys of two shards.
+    /// See [`ServerAnswer::keys_of_primary`].
     async fn keys_of_primary(&mut self, topology: &Topology, info: &Info) -> RedisResult<u64> {
         // A replica syncs from whichever server has got the address of a primary that is away.
         let is_linked = info.link == Link::Up && topology.primary().is_some_and(|node| node.is_up);
         let has_any = !topology.me.is_primary
             && !info.is_empty()
             && (is_linked || self.has_keys_of_shard().await?);
+        let has_sibling = topology.primary().is_some_and(|primary| {
+            topology
+                .replicas_of(primary)
+                .any(|node| node.id != topology.me.id)
+        });
         Ok(match info.link {
             _ if !has_any => 0,
-            Link::None => self.key_counts().await?.values().sum(),
-            Link::Up | Link::Lost(_) => info.keys,
+            Link::None if has_sibling => self.count_keys_of_shard(info.keys).await?,
+            Link::None | Link::Up | Link::Lost(_) => info.keys,
         })
+    }
+
+    /// The response is large, and a takeover may be urgent. So this is asked only if the result can
+    /// decide between replicas, and only once while the replica has these `keys`.
+    async fn count_keys_of_shard(&mut self, keys: u64) -> RedisResult<u64> {
+        if let Some((_, of_shard)) = self.counted_keys.filter(|(then, _)| *then == keys) {
+            return Ok(of_shard);
+        }
+        let of_shard = self.key_counts().await?.values().sum();
+        self.counted_keys = Some((keys, of_shard));
+        Ok(of_shard)
     }
 
     /// Whether any key is in a slot of the server or, if it is a replica, of its primary.

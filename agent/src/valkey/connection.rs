@@ -50,6 +50,8 @@ pub(super) struct Connection {
     pub(super) name: String,
     /// The server has refused to show its settings. Asking again would fill its `ACL LOG`.
     pub(super) hides_settings: bool,
+    /// How many keys a restarted replica had when they were counted, and how many were its shard's.
+    pub(super) counted_keys: Option<(u64, u64)>,
     task: AbortOnDropHandle<()>,
 }
 
@@ -183,6 +185,7 @@ impl Access {
             commands,
             name: String::new(),
             hides_settings: false,
+            counted_keys: None,
             task: AbortOnDropHandle::new(tokio::spawn(driver)),
         })
     }

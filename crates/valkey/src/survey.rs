@@ -20,7 +20,8 @@ pub struct ServerAnswer {
     pub address: SocketAddr,
     pub topology: Topology,
     pub info: Info,
-    /// How many of its keys are in the slots of its primary. A primary has 0.
+    /// How many of its keys are in the slots of its primary. A primary has 0. For a shard's only
+    /// replica it may be too high, because only the comparison of replicas needs the number.
     pub keys_of_primary: u64,
 }
 
