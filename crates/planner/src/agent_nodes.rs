@@ -84,7 +84,8 @@ pub struct MemberNodes {
     needed: BTreeSet<String>,
     /// The cluster is frozen, or the records may not show all members.
     are_in_doubt: bool,
-    /// Their number is even. They change one at a time, so the next map may need another node.
+    /// The next map may make a voter of another member: most voters are lost, or their number is
+    /// even, as between two steps of a change.
     are_voters_changing: bool,
 }
 
@@ -94,7 +95,8 @@ impl MemberNodes {
         let voters = report.leases.voters.len();
         let mut nodes = Self {
             are_in_doubt: !report.frozen.is_empty() || report.restructuring.is_some(),
-            are_voters_changing: voters > 0 && voters.is_multiple_of(2),
+            are_voters_changing: report.leases.no_majority
+                || voters > 0 && voters.is_multiple_of(2),
             ..Self::default()
         };
         for member in report.cells.iter().flat_map(|cell| &cell.map.members) {
