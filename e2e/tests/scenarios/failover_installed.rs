@@ -1,18 +1,21 @@
 //! The chart's value `serviceFailover.enabled` brings its cluster at a first install, and takes it
 //! away at the uninstall. With 50,000 pods the operator stays within the chart's memory limit.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use slotmesh_e2e::cluster::chart::{CHART, OPERATOR_NAMESPACE};
 use slotmesh_e2e::cluster::test_cluster::TestCluster;
 use slotmesh_e2e::wait;
 
-use crate::DEADLINE;
-
 const CLUSTER: &str = "gossip/service-failover";
 const PODS: usize = 50_000;
 const TENANT: &str = "bulk-";
 const MEMORY_LIMIT_MIB: u64 = 256;
+/// Listing the pods takes the API server and an unoptimized operator 20 s of CPU time, one after the
+/// other. Beside three other test clusters, they get about an eighth of a core.
+const LISTING_DEADLINE: Duration = Duration::from_secs(300);
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("covered", 3).await?;
@@ -43,7 +46,8 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
     let old = [test_cluster.leader().await?.name];
     print_memory(test_cluster, &old[0], "as they come")?;
     test_cluster.keep_operators_down(&old).await?;
-    let leader = wait::slowly_until("the next leader to list the pods", DEADLINE, async || {
+    let what = "the next leader to list the pods";
+    let leader = wait::slowly_until(what, LISTING_DEADLINE, async || {
         let leader = test_cluster.leader().await?.name;
         let log = test_cluster.log(&leader)?;
         let mut counts = log
