@@ -11,6 +11,7 @@ mod arguments;
 mod audit;
 mod backup;
 mod bulk;
+mod client;
 mod kubeconfig;
 mod slow_calls;
 mod tools;

@@ -29,5 +29,5 @@ pub(super) async fn client(kubeconfig: &Path, plays: Option<&str>) -> Result<Cli
     // A proxy in the environment must not be used for the machine's own addresses.
     config.proxy_url = None;
     config.auth_info.impersonate = plays.map(str::to_owned);
-    Ok(Client::try_from(config)?)
+    super::client::from_config(config)
 }
