@@ -141,8 +141,10 @@ impl<'a> PodEvidence<'a> {
         let not_ready = Liveness::Failed(FailureCause::NotReady);
         let is_lost = pod.readiness == Readiness::Lost;
         // A Valkey server that is blocked by a client's script or pause also fails its readiness
-        // probe, although it is alive.
-        let is_blocked = is_lost && observed.copy_reports.blocked_by_client.contains(&uid);
+        // probe, although it is alive. A restarted process must first become Ready, because until
+        // then its moves count as those of a dead owner, whose keys are not migrated.
+        let is_blocked =
+            is_lost && !self.has_exited() && observed.copy_reports.blocked_by_client.contains(&uid);
         let is_unready = pod.readiness != Readiness::Ready && !is_blocked;
         let is_primary = facts.policy.owners_are_valkey && !self.owner.slots.is_empty();
         match pod.readiness {

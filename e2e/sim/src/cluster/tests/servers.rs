@@ -217,17 +217,17 @@ fn an_empty_volume_ends_the_wait_and_counts_as_a_loss() {
 fn random_lives_of_valkey_keep_all_rules() {
     // In the first, a primary in quarantine loses its readiness. In the second, the best copy is
     // that of a replica which the map does not call healthy. In the third, a server gets a new ID
-    // while its cell splits. In the others, keys are to migrate while a replica is away or about to
-    // take over.
+    // while its cell splits. In the fourth, a script blocks a server right after its restart. In
+    // the others, keys are to migrate while a replica is away or about to take over.
     let stores = [
-        1_048_504, 1_002_994, 1_063_124, 1_010_809, 1_047_312, 1_060_456,
+        1_048_504, 1_002_994, 1_063_124, 1_018_059, 1_010_809, 1_047_312, 1_060_456,
     ]
     .into_iter()
     .chain(401..)
     .map(Setup::random)
     .filter(Setup::has_servers);
     let all: Counts = stores
-        .take(206)
+        .take(207)
         .map(|setup| {
             let life = live(setup, false);
             assert_eq!(

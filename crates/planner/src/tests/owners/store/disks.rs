@@ -33,6 +33,32 @@ fn a_pod_that_returns_elsewhere_gets_its_own_slots_and_nothing_else_moves() {
 }
 
 #[test]
+fn a_server_that_is_blocked_right_after_a_restart_takes_its_keys_along_in_a_drain() {
+    let mut store = three();
+    let slots = store.slots()["store-1"].clone();
+    store.down.insert(uid(101));
+    let pod = store.cell.pod(101);
+    (pod.readiness, pod.has_been_ready) = (Readiness::Lost, false);
+    store.run(5);
+    store.down.clear();
+    store.blocked.insert(uid(101));
+    store.run(20);
+    store.cell.pod(101).capacity = 0;
+    store.run(20);
+    store.blocked.clear();
+    let pod = store.cell.pod(101);
+    (pod.readiness, pod.has_been_ready) = (Readiness::Ready, true);
+    store.run(20);
+    assert!(!store.slots().contains_key("store-1"));
+    let moves = store.map().moves_of_slots(&slots);
+    let previous_owners: Vec<_> = moves
+        .into_iter()
+        .map(|moved| moved.previous_owner.map(|owner| owner.uid))
+        .collect();
+    assert_eq!(previous_owners, [Some(uid(101))]);
+}
+
+#[test]
 fn all_pods_return_one_by_one_to_their_slots_and_shards() {
     for primaries in [None, Some(2)] {
         let mut store = Store::new(primaries, true, &[1, 3, 4, 2]);
