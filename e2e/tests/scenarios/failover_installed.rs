@@ -13,8 +13,8 @@ const CLUSTER: &str = "gossip/service-failover";
 const PODS: usize = 50_000;
 const TENANT: &str = "bulk-";
 const MEMORY_LIMIT_MIB: u64 = 256;
-/// Listing the pods takes the API server and an unoptimized operator 20 s of CPU time, one after the
-/// other. Beside three other test clusters, they get about an eighth of a core.
+/// Listing the pods takes the API server and an unoptimized operator 20 s of CPU time, one after
+/// the other. Beside three other test clusters, they get about an eighth of a core.
 const LISTING_DEADLINE: Duration = Duration::from_secs(300);
 
 pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
