@@ -31,7 +31,7 @@ const SERVED: VisitorResponseContext = VisitorResponseContext {
         token: 42,
     },
     is_provisional: false,
-    is_fallback: false,
+    replaces_suspected_pod: false,
     is_stream: false,
     unix_seconds: 0x6b2e_0100,
 };

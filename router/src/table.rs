@@ -77,6 +77,9 @@ pub struct SlotAssignment {
     /// Set if agents have chosen this owner in place of a dead one, and may still revoke that
     /// choice.
     pub is_provisional: bool,
+    /// Set if this owner is provisional, and the pod that it replaces may still be running. That is
+    /// so if its node has fallen silent, and not if its port is closed.
+    pub replaces_suspected_pod: bool,
     /// Set if the router has chosen this pod as a fallback for the owner. `token` is then still the
     /// owner's.
     pub is_fallback: bool,
@@ -178,6 +181,7 @@ impl RoutingTable {
                     token: precedence.token,
                     cluster_era_hash: history,
                     is_provisional,
+                    replaces_suspected_pod: is_provisional,
                     is_fallback: false,
                     predecessor: PreviousOwnerState::Unknown,
                 }));
@@ -269,6 +273,9 @@ impl RoutingTable {
                 *assignment = SlotAssignment {
                     pod_index: index,
                     is_provisional: true,
+                    // A fallback can last for hours, so the sessions that begin on this pod must
+                    // stay there after it ends.
+                    replaces_suspected_pod: false,
                     is_fallback: true,
                     predecessor: PreviousOwnerState::Unknown,
                     ..*assignment
@@ -296,6 +303,7 @@ impl RoutingTable {
                 }
                 (None, _) => PreviousOwnerState::GoneWithoutConfirmedFailure,
             };
+            let is_port_closed = moved.reason == ReportedMoveReason::Known(OwnersFailed);
             for range in moved.slots.intersection(won).ranges() {
                 for assignment in slot_range_mut(&mut self.slots, range).iter_mut().flatten() {
                     assignment.predecessor = predecessor;
@@ -304,12 +312,12 @@ impl RoutingTable {
                     // epoch.
                     assignment.is_provisional |=
                         map.provisional && predecessor == PreviousOwnerState::Failed;
+                    assignment.replaces_suspected_pod =
+                        assignment.is_provisional && !is_port_closed;
                     // Do not treat the previous owner as failed, which would abort its requests.
                     // The agents have only found its port closed, so it may be terminating and
                     // finishing them. If it has crashed, they end by themselves.
-                    if assignment.is_provisional
-                        && moved.reason == ReportedMoveReason::Known(OwnersFailed)
-                    {
+                    if assignment.is_provisional && is_port_closed {
                         assignment.predecessor = PreviousOwnerState::GoneWithoutConfirmedFailure;
                     }
                 }

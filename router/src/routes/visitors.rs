@@ -122,7 +122,7 @@ impl SlotRoute {
                 token: self.assignment.token,
             },
             is_provisional: self.assignment.is_provisional,
-            is_fallback: self.assignment.is_fallback,
+            replaces_suspected_pod: self.assignment.replaces_suspected_pod,
             is_stream,
             unix_seconds: now,
         }

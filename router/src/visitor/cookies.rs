@@ -69,8 +69,8 @@ pub struct VisitorResponseContext {
     pub cluster_era_hash: u32,
     pub owner: RememberedSlotOwner,
     pub is_provisional: bool,
-    /// Whether `owner` is a fallback pod, which the router knows only by its address.
-    pub is_fallback: bool,
+    /// See [`crate::table::SlotAssignment::replaces_suspected_pod`].
+    pub replaces_suspected_pod: bool,
     /// Whether the request may have run, or may continue, for longer than `idleSeconds`.
     pub is_stream: bool,
     /// The Unix time of the response, in seconds.
@@ -372,22 +372,19 @@ impl VisitorCookieHandler {
     ) -> VisitorCookie {
         let before = visit.visitor_cookie;
         let stayed = before.filter(|before| before.slot == served.slot);
-        let session_owner = match stayed
-            .and_then(|before| before.slot_owner_if_same_cluster_and_era(served.cluster_era_hash))
-        {
-            Some(session_owner) if session_owner.token > served.owner.token => Some(session_owner),
-            Some(session_owner)
-                if session_owner.pod_fingerprint == served.owner.pod_fingerprint =>
-            {
-                Some(served.owner)
-            }
-            // Record a fallback pod as the session's owner. A fallback can last for hours, so the
-            // sessions that began there must stay on that pod after it ends.
-            _ if served.is_fallback => Some(served.owner),
-            // A provisional owner is not recorded. Without an owner in the cookie, the visitor
-            // follows its slot, and so returns to its former pod if that owner is revoked.
-            _ => (!served.is_provisional).then_some(served.owner),
+        let owner_before = stayed
+            .and_then(|before| before.slot_owner_if_same_cluster_and_era(served.cluster_era_hash));
+        let session_owner = match owner_before {
+            Some(owner) if owner.token > served.owner.token => Some(owner),
+            // The cookie cannot name a pod to return to. Without an owner in it, the visitor
+            // follows its slot, and so returns if the provisional owner is revoked.
+            None if served.replaces_suspected_pod => None,
+            _ => Some(served.owner),
         };
+        let suspected_pod = owner_before
+            .filter(|_| served.replaces_suspected_pod)
+            .and_then(|owner| stayed?.suspected_pod.or(Some(owner.pod_fingerprint)))
+            .filter(|pod| *pod != served.owner.pod_fingerprint);
         let former = match stayed {
             Some(before) => before.former_place,
             None => before.and_then(|before| {
@@ -412,6 +409,7 @@ impl VisitorCookieHandler {
             has_opened_stream: has_opened_stream && keeps_slots_in_use,
             cluster_era_hash: served.cluster_era_hash,
             session_owner,
+            suspected_pod,
             former_place: former,
             revision: Some(last_revision.map_or(NonZeroU32::MIN, |last| last.saturating_add(1))),
             renewal: match self.renewal_interval_seconds() {

@@ -170,24 +170,32 @@ impl VisitorPlacer<'_> {
     /// Where a visitor with a visitor cookie goes at the Unix time `now`. The first rule that
     /// matches decides:
     ///
-    /// 1. Its slot was not kept for it, and its pod keeps visitors: it stays with that pod.
-    /// 2. The visitor cookie knows a later owner of the slot than the map does: the request waits.
-    /// 3. Without `keepSlotsInUse`, if the cookie names no pod, or if the client has not shown that
+    /// 1. Its former pod was suspected, and has the slot again or may still get it back: the
+    ///    visitor follows the slot.
+    /// 2. Its slot was not kept for it, and its pod keeps visitors: it stays with that pod.
+    /// 3. The visitor cookie knows a later owner of the slot than the map does: the request waits.
+    /// 4. Without `keepSlotsInUse`, if the cookie names no pod, or if the client has not shown that
     ///    it stores renewed cookies: it follows the slot. Such a client might never learn of
     ///    another place, and its visitor cookie says nothing about its last request.
-    /// 4. The slot has a provisional owner: the visitor follows the slot, also back to a pod that
-    ///    was not dead after all.
-    /// 5. The visitor is idle: it goes to its home.
-    /// 6. Its pod still has the slot: it stays.
-    /// 7. Its pod has lost the slot, but takes visitors and may still have the session, as after a
+    /// 5. The slot has a provisional owner: the visitor follows the slot.
+    /// 6. The visitor is idle: it goes to its home.
+    /// 7. Its pod still has the slot: it stays.
+    /// 8. Its pod has lost the slot, but takes visitors and may still have the session, as after a
     ///    moment in which it was not Ready: it gets another slot of that pod.
-    /// 8. Otherwise the session is lost: it goes to its home.
+    /// 9. Otherwise the session is lost: it goes to its home.
     pub fn place_returning_visitor(
         &self,
         visitor_cookie: &VisitorCookie,
         now: u64,
     ) -> VisitorPlacement {
-        // Rule 1: unless `keepSlotsInUse` has kept its slot in place, the visitor stays with its
+        // Rule 1: a pod that was not dead after all still has the visitor's older session.
+        if let Some(suspected) = visitor_cookie.suspected_pod
+            && let Some((assignment, owner)) = self.table.get(visitor_cookie.slot)
+            && (assignment.replaces_suspected_pod || owner.uid_fingerprint == suspected)
+        {
+            return VisitorPlacement::SameSlot;
+        }
+        // Rule 2: unless `keepSlotsInUse` has kept its slot in place, the visitor stays with its
         // pod.
         if !(visitor_cookie.was_written_with_keep_slots_in_use && self.idle_seconds.is_some())
             && let Some(owner) = visitor_cookie.session_owner
@@ -209,7 +217,7 @@ impl VisitorPlacer<'_> {
         else {
             return VisitorPlacement::SameSlot;
         };
-        // Rule 2: the cookie was written with a newer map, so wait for that map if the cookie is
+        // Rule 3: the cookie was written with a newer map, so wait for that map if the cookie is
         // recent.
         let has_same_owner = owner.uid_fingerprint == session_owner.pod_fingerprint;
         if !has_same_owner && session_owner.token > assignment.token {
@@ -223,7 +231,7 @@ impl VisitorPlacer<'_> {
                 VisitorPlacement::SameSlot
             };
         }
-        // Rules 3 and 4: the visitor follows its slot if it cannot be moved safely, or if the
+        // Rules 4 and 5: the visitor follows its slot if it cannot be moved safely, or if the
         // slot's new owner is provisional.
         let Some(idle_seconds) = self.idle_seconds else {
             return VisitorPlacement::SameSlot;
@@ -233,7 +241,7 @@ impl VisitorPlacer<'_> {
         {
             return VisitorPlacement::SameSlot;
         }
-        // Rules 5 to 8: an active visitor stays with its pod if possible, and any other goes to the
+        // Rules 6 to 9: an active visitor stays with its pod if possible, and any other goes to the
         // pod that its ID hashes to.
         let pod = if is_idle(visitor_cookie, idle_seconds, now) {
             self.hash_visitor_id_to_pod(visitor_cookie.id)

@@ -326,8 +326,12 @@ impl World {
 
     /// Why a client may have lost the session of its last request.
     fn excuse(&self, client: &Client, before: &Served) -> Option<&'static str> {
-        let is_failing_over = |Crash { slots, outage, .. }: &Crash| {
-            slots.contains(before.slot)
+        // By default, a visitor that stores cookies stays with the successor of a crashed pod.
+        let stays_with_successor =
+            self.settings.idle_seconds.is_none() && client.habit != Habit::KeepsFirst;
+        let is_failing_over = |Crash { pod, slots, outage }: &Crash| {
+            (before.pod == *pod || !stays_with_successor)
+                && slots.contains(before.slot)
                 && (outage.start..outage.end + FAIL_OVER).contains(&before.at)
         };
         let last_answer = self.last_answers.get(&before.process);

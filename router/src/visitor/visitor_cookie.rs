@@ -27,6 +27,9 @@ pub struct VisitorCookie {
     /// The pod that had the visitor's slot, and so has the session. If it is missing, the visitor
     /// stays in the slot whoever owns it.
     pub session_owner: Option<RememberedSlotOwner>,
+    /// The fingerprint of the visitor's former pod, if `session_owner` replaced it provisionally
+    /// while it may still have been running. The visitor returns if that pod gets the slot back.
+    pub suspected_pod: Option<u32>,
     pub former_place: Option<PreviousVisitorPlacement>,
     /// A number that rises each time that the visitor's cookie is rewritten. A browser has several
     /// visitor cookies after a change of the cookie's name, path or domain, and the highest
@@ -142,6 +145,7 @@ impl VisitorCookie {
         let mut appended = || u32::try_from(fields.next()??).ok();
         let (revision, renewal_seconds) = (appended(), appended());
         let is_slot_kept = appended().is_none_or(|number| number != 0);
+        let suspected_pod = appended().filter(|pod| *pod != 0);
         let session_owner = RememberedSlotOwner {
             pod_fingerprint: pod.try_into().ok()?,
             token,
@@ -162,6 +166,7 @@ impl VisitorCookie {
             has_opened_stream: has_opened_stream != 0,
             cluster_era_hash: history.try_into().ok()?,
             session_owner: (pod != 0).then_some(session_owner),
+            suspected_pod,
             former_place: (former_pod != 0).then_some(former),
             revision: revision.and_then(NonZeroU32::new),
             renewal: match renewal_seconds {
@@ -205,6 +210,7 @@ impl fmt::Display for VisitorCookie {
             revision,
             renewal_seconds,
             self.was_written_with_keep_slots_in_use.into(),
+            self.suspected_pod.unwrap_or(0),
         ]
         .map(u64::from);
         write!(formatter, "{COOKIE_FORMAT_VERSION:x}")?;
@@ -224,7 +230,7 @@ mod tests {
     /// Browsers keep such values, so these forms must stay readable.
     const OF_0_4: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff";
     const OF_0_7: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff-9-3c";
-    const WHOLE: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff-9-3c-1";
+    const WHOLE: &str = "1-a1-3fff-b2-6b2e0000-1-c3-d4-2a-7-e5-6b2dffff-9-3c-1-f6";
 
     #[test]
     fn a_visitor_cookie_is_read_as_it_was_written() {
@@ -242,6 +248,7 @@ mod tests {
                 pod_fingerprint: 0xd4,
                 token: 42,
             }),
+            suspected_pod: Some(0xf6),
             former_place: Some(PreviousVisitorPlacement {
                 slot: Slot::new(7).unwrap(),
                 pod_fingerprint: 0xe5,
@@ -253,19 +260,24 @@ mod tests {
             key_fingerprint: None,
             has_opened_stream: false,
             session_owner: None,
+            suspected_pod: None,
             former_place: None,
             was_written_with_keep_slots_in_use: false,
             activity: VisitorLastActivity::LoggedOut,
             renewal: LastActivityAccuracy::NotYetObserved,
             ..whole
         };
+        let of_0_7 = VisitorCookie {
+            suspected_pod: None,
+            ..whole
+        };
         let earlier = VisitorCookie {
             revision: None,
             renewal: LastActivityAccuracy::NotYetObserved,
-            ..whole
+            ..of_0_7
         };
         assert_eq!(VisitorCookie::parse(OF_0_4.as_bytes()), Some(earlier));
-        assert_eq!(VisitorCookie::parse(OF_0_7.as_bytes()), Some(whole));
+        assert_eq!(VisitorCookie::parse(OF_0_7.as_bytes()), Some(of_0_7));
         for visitor_cookie in [whole, least] {
             assert_eq!(
                 VisitorCookie::parse(visitor_cookie.to_string().as_bytes()),

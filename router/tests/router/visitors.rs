@@ -345,6 +345,36 @@ async fn visitors_go_back_from_a_provisional_owner_or_stay_with_it() {
     }
 }
 
+/// The visitors make no request between the failover and the next move of their slot.
+#[tokio::test]
+async fn visitors_leave_a_provisional_owner_only_for_a_pod_that_may_have_their_session() {
+    let to_third = ["", "5461-10922", "0-5460,10923-16383"];
+    for flags in [BY_COOKIE, KEEP] {
+        for (reason, later, last_pod) in [
+            ("MembersFailed", EVEN, 0),
+            ("MembersFailed", to_third, 1),
+            ("OwnersFailed", EVEN, 1),
+            ("OwnersFailed", to_third, 1),
+        ] {
+            let pods = Pods::start().await;
+            let rig = Rig::start(pods.map(1, EVEN), flags).await;
+            let mut crowd = crowd(&rig).await;
+            let mut provisional = pods.map(1, WITHOUT_FIRST);
+            provisional["provisional"] = true.into();
+            provisional["tokens"] = json!([{"slots": EVEN[0], "token": 2}]);
+            provisional["moves"] = json!([{"slots": EVEN[0], "reason": reason}]);
+            for (map, pod) in [(provisional, 1), (pods.map(33, later), last_pod)] {
+                switch(&rig, map).await;
+                for (index, browser) in crowd.iter_mut().enumerate() {
+                    for _ in 0..=index % 2 {
+                        assert_eq!(browser.pod(&rig).await, pod, "{flags} {reason} {later:?}");
+                    }
+                }
+            }
+        }
+    }
+}
+
 #[tokio::test]
 async fn an_idle_visitor_leaves_a_draining_pod_unless_a_stream_may_be_open() {
     let pods = Pods::start().await;

@@ -31,7 +31,7 @@ fn served(number: u16) -> VisitorResponseContext {
             token: 5,
         },
         is_provisional: false,
-        is_fallback: false,
+        replaces_suspected_pod: false,
         is_stream: false,
         unix_seconds: 1000,
     }

@@ -59,6 +59,7 @@ fn visitor(id: u32, slot: Slot, table: &RoutingTable) -> VisitorCookie {
             pod_fingerprint: pod.uid_fingerprint,
             token: assignment.token,
         }),
+        suspected_pod: None,
         former_place: None,
         revision: 2.try_into().ok(),
         renewal: LastActivityAccuracy::Within { seconds: 6 },

@@ -20,6 +20,7 @@ use slotmesh_planner::{
     DeselectedPod, Inventory, JoiningAgent, KeepSlotsInUsePolicy, ListedRecord, MeshObservation,
     Planner, PodFacts, Policy, Readiness, SelectedPod, SelectedPods, fixture,
 };
+use slotmesh_watch::reason::ReportedMoveReason;
 
 use super::router::Router;
 use super::seconds;
@@ -390,10 +391,19 @@ impl Cluster {
             .iter()
             .flat_map(|owners| owners.tokens.iter())
             .map(|(token, slots)| json!({"token": token, "slots": slots.to_string()}));
+        let moves = map.moves.iter().map(|moved| {
+            let previous = moved.previous_owner.as_ref();
+            json!({
+                "slots": moved.slots.to_string(),
+                "reason": ReportedMoveReason::Known(moved.reason),
+                "previousOwner": previous.map(|owner| json!({"address": owner.address})),
+            })
+        });
         let json = json!({
             "cluster": "web", "cell": "a", "era": map.era, "epoch": map.epoch, "stale": false,
             "provisional": shown.revision > 0, "members": [],
             "owners": Vec::from_iter(owners), "tokens": Vec::from_iter(tokens),
+            "moves": Vec::from_iter(moves),
         });
         self.shown = Some((shown, json));
         true
