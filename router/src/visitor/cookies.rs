@@ -374,11 +374,12 @@ impl VisitorCookieHandler {
         let stayed = before.filter(|before| before.slot == served.slot);
         let owner_before = stayed
             .and_then(|before| before.slot_owner_if_same_cluster_and_era(served.cluster_era_hash));
+        let named_no_pod = before.is_none_or(|before| before.session_owner.is_none());
         let session_owner = match owner_before {
             Some(owner) if owner.token > served.owner.token => Some(owner),
             // The cookie cannot name a pod to return to. Without an owner in it, the visitor
             // follows its slot, and so returns if the provisional owner is revoked.
-            None if served.replaces_suspected_pod => None,
+            None if served.replaces_suspected_pod && named_no_pod => None,
             _ => Some(served.owner),
         };
         let suspected_pod = owner_before

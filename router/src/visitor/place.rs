@@ -374,7 +374,8 @@ impl VisitorPlacer<'_> {
 
     /// Chooses a visitor's slot at `pod`. It steps through all slots by `SLOT_SEARCH_STRIDE`, and
     /// takes the first that is the pod's, so that the result rarely changes when the pod gets or
-    /// loses others. Visitors that start the search at the same slot share the result.
+    /// loses others. Visitors that start the search at the same slot share the result. The slot is
+    /// provisional only if the pod has no other.
     fn choose_visitor_slot_on_pod(&self, id: u32, pod: PodIndex) -> Option<Slot> {
         let owned = &self.table.pods.get(pod)?.slots;
         let starts = match self.idle_seconds {
@@ -389,15 +390,17 @@ impl VisitorPlacer<'_> {
         let step_to = |slot: &Slot| {
             (u64::from(slot.number()) + count - start) * SLOT_SEARCH_STRIDE_INVERSE % count
         };
-        if owned.len() <= DIRECT_SCAN_SLOTS_MAX {
-            return owned
+        let open_slot = if owned.len() <= DIRECT_SCAN_SLOTS_MAX {
+            owned
                 .iter()
                 .filter(|slot| is_open(*slot))
-                .min_by_key(step_to);
-        }
-        (0..count)
-            .filter_map(|step| Slot::new(((start + step * SLOT_SEARCH_STRIDE) % count) as u16))
-            .find(|slot| is_open(*slot))
+                .min_by_key(step_to)
+        } else {
+            (0..count)
+                .filter_map(|step| Slot::new(((start + step * SLOT_SEARCH_STRIDE) % count) as u16))
+                .find(|slot| is_open(*slot))
+        };
+        open_slot.or_else(|| owned.iter().min_by_key(step_to))
     }
 
     /// Returns a predicate for the slots of this pod in which visitors may be placed.

@@ -419,10 +419,13 @@ fn cookie_and_tag_stay_with_a_pod_for_as_long_as_it_keeps_visitors() {
     };
     let mut provisional = with("", "provisional", true.into());
     provisional["tokens"] = json!([{"slots": moved, "token": 7}]);
+    let mut all_provisional = provisional.clone();
+    all_provisional["moves"] = json!([{"slots": rest.to_string(), "reason": "OwnersFailed"}]);
     // The pod by default, and with `keepSlotsInUse`.
     for (case, map, pods) in [
         ("balanced", balanced.clone(), [0, 0]),
         ("the slot's next owner has died", provisional, [0, 0]),
+        ("its own slots are a dead pod's", all_provisional, [0, 0]),
         ("no owner", with("/owners/1", "slots", "".into()), [0, 0]),
         ("another era", with("", "era", 1.into()), [0, 0]),
         (
