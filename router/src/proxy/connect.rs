@@ -19,7 +19,6 @@ use crate::telemetry::metrics::GaugeGuard;
 use crate::upstream::connection::PodConnection;
 use crate::upstream::outcomes::RequestOutcome;
 use crate::upstream::{ConnectionReuseCriteria, RECONNECT_PAUSE};
-use crate::visitor::unix_seconds;
 
 pub async fn connect_to_owner(
     client: &ProxyClientConnection,
@@ -91,9 +90,17 @@ fn pick_route(router: &RouterState, destination: RoutingTarget, now: Instant) ->
             routes.route_for_key_to_be_assigned(random::number(), &router.config, now)
         }
         RoutingTarget::Tagged(key) => routes.route_for_tagged_key(key, &router.config),
-        RoutingTarget::Visitor { visit, arrived_at } => {
-            routes.route_for_visitor(&visit, arrived_at, &router.config, now, unix_seconds())
-        }
+        RoutingTarget::Visitor {
+            visit,
+            arrived_at,
+            arrived_at_unix_seconds,
+        } => routes.route_for_visitor(
+            &visit,
+            arrived_at,
+            arrived_at_unix_seconds,
+            &router.config,
+            now,
+        ),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::message::{login, tag};
 use crate::random;
 use crate::router::RouterState;
 use crate::upstream::upload::Upload;
-use crate::visitor::{TaggedKey, VisitorRequestContext};
+use crate::visitor::{TaggedKey, VisitorRequestContext, unix_seconds};
 
 /// How long the router waits for the end of a request's body before forwarding the head, in the
 /// cases where it needs the whole body (see `convert_http_version`).
@@ -39,6 +39,7 @@ pub enum RoutingTarget {
     Visitor {
         visit: VisitorRequestContext,
         arrived_at: Instant,
+        arrived_at_unix_seconds: u64,
     },
 }
 
@@ -123,6 +124,7 @@ fn determine_routing_target(
     let visitor = |visit| RoutingTarget::Visitor {
         visit,
         arrived_at: Instant::now(),
+        arrived_at_unix_seconds: unix_seconds(),
     };
     if let Some(visit) = visit.filter(|visit| visit.slot().is_some()) {
         router.metrics.requests_with_key.inc();

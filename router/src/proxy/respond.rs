@@ -173,7 +173,9 @@ fn add_tag_and_cookies(
         };
         tag::add_tags_to_response(&router.config.key, &mut head.headers, choose);
     }
-    if let RoutingTarget::Visitor { visit, arrived_at } = &prepared.destination
+    if let RoutingTarget::Visitor {
+        visit, arrived_at, ..
+    } = &prepared.destination
         && let Some(cookies) = &router.cookies
     {
         let idle_seconds = router.config.idle_seconds;

@@ -40,13 +40,15 @@ impl Routes {
         }
     }
 
+    /// The visitor is placed as of the request's arrival, so that it does not become idle while the
+    /// request waits in the router.
     pub fn route_for_visitor(
         &self,
         visit: &VisitorRequestContext,
         arrived_at: Instant,
+        arrived_at_unix_seconds: u64,
         config: &Config,
         now: Instant,
-        unix_seconds: u64,
     ) -> Option<SlotRoute> {
         let Some(visitor_cookie) = &visit.visitor_cookie else {
             let route = match visit.key {
@@ -59,7 +61,7 @@ impl Routes {
         };
         let placer = self.visitor_placer(config);
         let longest_wait = NEWER_MAP_WAIT.min(Duration::from_secs(config.wait_seconds) / 2);
-        let slot = match placer.place_returning_visitor(visitor_cookie, unix_seconds) {
+        let slot = match placer.place_returning_visitor(visitor_cookie, arrived_at_unix_seconds) {
             VisitorPlacement::AwaitMap if now < arrived_at + longest_wait => return None,
             VisitorPlacement::AwaitMap | VisitorPlacement::SameSlot => visitor_cookie.slot,
             VisitorPlacement::NewSlot(slot) => slot,
@@ -68,10 +70,13 @@ impl Routes {
         let former = if slot == visitor_cookie.slot {
             visitor_cookie.former_place
         } else {
-            visitor_cookie
-                .previous_placement_after_move(route.upstream.uid_fingerprint, unix_seconds)
+            visitor_cookie.previous_placement_after_move(
+                route.upstream.uid_fingerprint,
+                arrived_at_unix_seconds,
+            )
         };
-        if let Some(address) = former.and_then(|former| placer.previous_owner(former, unix_seconds))
+        if let Some(address) =
+            former.and_then(|former| placer.previous_owner(former, arrived_at_unix_seconds))
             && address != route.upstream.address
         {
             route.assignment.set_previous_owner(address);

@@ -28,6 +28,8 @@ use self::cluster::Cluster;
 use self::router::{Request, Router, Settings};
 
 const SEEDS: Range<u64> = 0..16;
+/// Seeds that have found a fault, and run with `SEEDS`.
+const REGRESSION_SEEDS: [u64; 2] = [483, 7331];
 const STEP: Duration = Duration::from_millis(200);
 const LIFE: Duration = seconds(150);
 const CLIENTS: usize = 24;
@@ -386,11 +388,14 @@ fn an_active_visitor_keeps_its_healthy_pod_until_the_deadline() {
 }
 
 fn live_all_seeds(keeps_slots: bool) {
-    let seeds = std::env::var("SLOTMESH_VISITOR_SEEDS").map_or(SEEDS, |range| {
-        let (first, end) = range.split_once("..").expect("write the seeds as 100..200");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    let count = seeds.clone().count();
+    let seeds: Vec<u64> = match std::env::var("SLOTMESH_VISITOR_SEEDS") {
+        Ok(range) => {
+            let (first, end) = range.split_once("..").expect("write the seeds as 100..200");
+            (first.parse().unwrap()..end.parse().unwrap()).collect()
+        }
+        Err(_) => SEEDS.chain(REGRESSION_SEEDS).collect(),
+    };
+    let count = seeds.len();
     let (mut failures, mut kept_sessions) = (Vec::new(), 0);
     for seed in seeds {
         let mut world = World::new(seed, keeps_slots, count == 1);

@@ -29,6 +29,10 @@ const UNIX_SECONDS_AT_START: u64 = 1_800_000_000;
 const SERVES_ON: Duration = seconds(5);
 const QUIET: Duration = seconds(2);
 
+fn unix_seconds(time: Duration) -> u64 {
+    UNIX_SECONDS_AT_START + time.as_secs()
+}
+
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Set with `keepSlotsInUse`.
@@ -39,7 +43,7 @@ pub struct Settings {
 
 pub struct Request {
     visit: VisitorRequestContext,
-    arrived_at: Instant,
+    arrived_at: Duration,
 }
 
 pub struct Router {
@@ -133,7 +137,7 @@ impl Router {
                 .cookies
                 .take_from_request(&mut head, histories, || random)
                 .unwrap(),
-            arrived_at: self.origin + now,
+            arrived_at: now,
         }
     }
 
@@ -146,9 +150,15 @@ impl Router {
         is_running: impl Fn(&str) -> bool,
     ) -> Option<(Served, Vec<String>)> {
         let Request { visit, arrived_at } = request;
-        let (instant, unix) = (self.origin + now, UNIX_SECONDS_AT_START + now.as_secs());
+        let instant = self.origin + now;
         let (routes, config) = (&self.routes, &self.config);
-        let route = routes.route_for_visitor(visit, *arrived_at, config, instant, unix)?;
+        let route = routes.route_for_visitor(
+            visit,
+            self.origin + *arrived_at,
+            unix_seconds(*arrived_at),
+            config,
+            instant,
+        )?;
         let (slot, token) = (route.slot, route.assignment.token);
         let is_parked = self.parkings.parked_until(now, slot, token).is_some();
         if is_parked || !is_running(&route.upstream.name) {
@@ -166,7 +176,7 @@ impl Router {
         tag::add_tags_to_response(&config.key, &mut head.headers, choose);
         self.cookies.write_to_response(
             visit,
-            &route.visitor_response_context(false, unix),
+            &route.visitor_response_context(false, unix_seconds(now)),
             &view,
             &mut head,
         );
