@@ -136,6 +136,9 @@ pub(crate) struct SlotsInUse {
     next_defragmentation: Option<Instant>,
     /// The slots of owners that have too many. A batch is due when one of them is idle.
     movable_if_idle: SlotSet,
+    /// Whether some of `movable_if_idle` were idle in the last round. `waiting` leaves those out,
+    /// so the next batch needs a round even if they are in use again by then.
+    had_idle_movable_slots: bool,
     /// The slots of each terminating pod that no other pod can take over, and whether all of them
     /// were idle in the last round.
     terminating_slots_without_receiver: Vec<(SlotSet, bool)>,
@@ -164,6 +167,7 @@ impl SlotsInUse {
             slots.intersection(&in_use).is_empty() != *was_idle
         };
         self.is_idle_slot_batch_due(facts.now, &in_use)
+            || (self.had_idle_movable_slots && facts.now >= self.next_batch)
             || self
                 .terminating_slots_without_receiver
                 .iter()
@@ -186,7 +190,11 @@ impl SlotsInUse {
     }
 
     fn is_idle_slot_batch_due(&self, now: Instant, in_use: &SlotSet) -> bool {
-        now >= self.next_batch && !self.movable_if_idle.difference(in_use).is_empty()
+        now >= self.next_batch && self.has_idle_movable_slots(in_use)
+    }
+
+    fn has_idle_movable_slots(&self, in_use: &SlotSet) -> bool {
+        !self.movable_if_idle.difference(in_use).is_empty()
     }
 
     /// The slots that the routers have to park before the next round can move them.
@@ -280,6 +288,7 @@ impl SlotsInUse {
         let found_nothing = is_first_round && trial.may_defragment && self.to_park.is_empty();
         let has_tried = round.is_defragmentation_due && (!round.parked.is_empty() || found_nothing);
         self.schedule_defragmentation(round, &pools, has_tried);
+        self.had_idle_movable_slots = self.has_idle_movable_slots(&round.in_use);
         Ok(())
     }
 

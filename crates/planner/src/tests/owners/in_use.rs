@@ -110,6 +110,36 @@ fn the_rest_of_the_share_follows_in_batches_as_slots_fall_idle() {
 }
 
 #[test]
+fn slots_that_come_into_use_again_before_their_batch_are_reported_as_waiting() {
+    let mut cell = Cell::in_use(3, 0);
+    let slot = cell.slots()["rooms-101"].clone().take_lowest(1);
+    cell.router = Some(slot.clone());
+    cell.run_for(2000);
+
+    // The slot becomes idle 2 s into the pause that follows the drain's first batch.
+    cell.router = Some(SlotSet::empty());
+    cell.run_for(18_000);
+    cell.pod(101).capacity = 0;
+    cell.run_for(3500);
+    // An edit of the spec causes a plan, which finds the slot idle.
+    let mut policy = Policy::default();
+    policy.balancing.keep_slots_in_use = Some(KeepSlotsInUsePolicy {
+        max_wait: 2 * USE.max_wait,
+        ..USE
+    });
+    cell.set_policy(policy);
+    cell.run_for(500);
+    assert_eq!(cell.slots()["rooms-101"], slot);
+    assert!(cell.report().waiting_slots.is_empty());
+
+    cell.router = Some(slot.clone());
+    cell.run_for(5000);
+    assert_eq!(cell.slots()["rooms-101"], slot);
+    let waiting = cell.report().waiting_slots;
+    assert_eq!(Vec::from_iter(waiting.iter().map(|wait| wait.slots)), [1]);
+}
+
+#[test]
 fn a_key_that_began_after_the_last_poll_stays() {
     let mut cell = Cell::in_use(3, 0);
     cell.now = cell.planner.next_slot_use_poll().unwrap().as_micros() / 1000;
