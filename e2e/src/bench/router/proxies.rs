@@ -47,9 +47,10 @@ pub(crate) fn launcher() -> Result<PathBuf> {
     Ok(PACKAGES.prepared_in()?.join("run"))
 }
 
-/// 10,000, or as many as fit into this machine's limit on open files.
+/// 10,000, or as many as fit into this machine's limit on open files. The router sets aside up to
+/// 2,512 files for idle connections to pods and for its own use.
 pub(crate) fn websockets_max() -> Result<u64> {
-    Ok((allow_all_files()?.saturating_sub(600) / 2).min(10_000))
+    Ok((allow_all_files()?.saturating_sub(2600) / 2).min(10_000))
 }
 
 pub(crate) fn free_address() -> Result<SocketAddr> {
