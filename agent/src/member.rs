@@ -290,9 +290,7 @@ impl Membership {
                     evicted = Some(MembershipEvent::Evicted { epoch })
                 }
                 MachineEvent::BeatLate { uid } => self.prober.on_late_heartbeat(uid),
-                MachineEvent::OwnersExist { owners } => {
-                    self.prober.on_owners_confirmed_to_exist(owners)
-                }
+                MachineEvent::OwnersExist { owners } => self.prober.on_owner_existence(owners),
                 MachineEvent::JoinAddress { address } => {
                     self.mesh_port.set_leader_join_address(address)
                 }

@@ -61,8 +61,8 @@ pub(crate) struct Prober {
 enum ProbeLoopMessage {
     /// This owner refused the connection when it was probed out of turn, after a suspected crash.
     ConnectionRefused(Uid),
-    /// The operator confirms that these pods still exist.
-    OwnersConfirmed(Vec<Uid>),
+    /// The operator says of each of these pods whether it still exists.
+    OwnerExistence(Vec<(Uid, bool)>),
 }
 
 impl Prober {
@@ -120,12 +120,12 @@ impl Prober {
         }
     }
 
-    /// Records the operator's confirmation that these pods still exist.
-    pub(crate) fn on_owners_confirmed_to_exist(&self, owners: Vec<Uid>) {
-        // If the queue is full, the confirmation is dropped. The operator repeats it each second.
+    /// Records the operator's answer to whether each of these pods still exists.
+    pub(crate) fn on_owner_existence(&self, owners: Vec<(Uid, bool)>) {
+        // If the queue is full, the answer is dropped. The operator repeats it each second.
         let _ = self
             .updates
-            .try_send(ProbeLoopMessage::OwnersConfirmed(owners));
+            .try_send(ProbeLoopMessage::OwnerExistence(owners));
     }
 
     /// Starts a check of the member's pods, because its heartbeat is late.
@@ -199,7 +199,7 @@ async fn run_probe_loop(
             changed = snapshots.changed() => if changed.is_err() { return },
             Some(hint) = hints.recv() => match hint {
                 ProbeLoopMessage::ConnectionRefused(owner) => records.record_connection_refused(owner),
-                ProbeLoopMessage::OwnersConfirmed(owners) => absences.record_pods_confirmed_to_exist(Instant::now(), &owners),
+                ProbeLoopMessage::OwnerExistence(owners) => absences.record_pod_existence(Instant::now(), &owners),
             },
             () = stalls.changed.notified() => {}
             () = tokio::time::sleep_until(next_check) => {}

@@ -156,7 +156,7 @@ fn frames() -> Vec<Frame> {
         },
         Frame::LoadAndMemory(load.clone(), Vec::new(), vec![(uid(0), Default::default())]),
         Frame::LoadAndServers(load, vec![(uid(0), server)]),
-        Frame::OwnersExist(vec![uid(0)]),
+        Frame::OwnersExist(vec![(uid(0), true)]),
         Frame::TrustRequest,
         Frame::Trust(Some(TrustBundleDigest::from_roots_and_keys(&[b"ca"], &[]))),
     ]

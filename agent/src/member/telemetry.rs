@@ -173,7 +173,7 @@ impl Telemetry {
                 tracing::debug!(%by, "probe results for owners received")
             }
             MachineEvent::OwnersExist { owners } => {
-                tracing::debug!(?owners, "absent owners confirmed")
+                tracing::debug!(?owners, "the operator says whether absent owners exist")
             }
             MachineEvent::NewerMapSeen { version } => tracing::debug!(?version, "newer map seen"),
             MachineEvent::JoinAddress { address } => {

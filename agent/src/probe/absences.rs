@@ -8,6 +8,7 @@
 //! | a policy silences most pods | silent, together with the others | nothing |
 //! | a policy silences this pod | silent | vanished, unless the operator confirms the pod |
 //! | the pod is deleted | silent | vanished |
+//! | most pods are deleted | silent, together with the others | vanished, if the operator says so |
 //!
 //! A vanished address is not probed, so a response from another pod cannot revive its owner.
 
@@ -40,12 +41,14 @@ struct UnreachablePodAddress {
     /// Most pods of the cell fell silent at about the same time, which suggests a network policy.
     affects_most_pods: bool,
     pod_confirmed_until: Option<Instant>,
+    /// The operator has said that the pod no longer exists, which rules out a network policy.
+    is_pod_deleted: bool,
 }
 
 impl UnreachablePodAddress {
     fn has_vanished(&self, now: Instant) -> bool {
         self.has_outlasted_grace_period
-            && !self.affects_most_pods
+            && (self.is_pod_deleted || !self.affects_most_pods)
             && self.pod_confirmed_until.is_none_or(|until| now >= until)
     }
 }
@@ -83,15 +86,18 @@ impl VanishedPodDetector {
                 has_outlasted_grace_period: false,
                 affects_most_pods: false,
                 pod_confirmed_until: None,
+                is_pod_deleted: false,
             });
         absence.has_outlasted_grace_period =
             now >= absence.absent_since + ADDRESS_ABSENCE_GRACE_PERIOD;
     }
 
-    pub(super) fn record_pods_confirmed_to_exist(&mut self, now: Instant, owners: &[Uid]) {
-        for owner in owners {
+    pub(super) fn record_pod_existence(&mut self, now: Instant, owners: &[(Uid, bool)]) {
+        for (owner, exists) in owners {
             if let Some(absence) = self.by_owner.get_mut(owner) {
-                absence.pod_confirmed_until = Some(now + POD_EXISTENCE_CONFIRMATION_LIFETIME);
+                absence.pod_confirmed_until =
+                    exists.then(|| now + POD_EXISTENCE_CONFIRMATION_LIFETIME);
+                absence.is_pod_deleted = !exists;
             }
         }
     }
@@ -138,19 +144,16 @@ impl VanishedPodDetector {
             .is_some_and(|absence| absence.has_vanished(now))
     }
 
-    /// Returns the probe results for the owners whose addresses do not respond: `Absent` at first,
-    /// and `Vanished` once that has lasted without the operator confirming the pod.
+    /// Returns the probe results for the owners whose addresses do not respond: `Absent`, which
+    /// asks the operator whether the pod exists, or `Vanished`.
     pub(super) fn probe_results(&self, now: Instant) -> impl Iterator<Item = ProbeResult> {
-        self.by_owner
-            .iter()
-            .filter(|(_, absence)| !absence.affects_most_pods)
-            .map(move |(owner, absence)| {
-                if absence.has_vanished(now) {
-                    ProbeResult::Vanished(*owner)
-                } else {
-                    ProbeResult::Absent(*owner)
-                }
-            })
+        self.by_owner.iter().map(move |(owner, absence)| {
+            if absence.has_vanished(now) {
+                ProbeResult::Vanished(*owner)
+            } else {
+                ProbeResult::Absent(*owner)
+            }
+        })
     }
 }
 

@@ -319,9 +319,9 @@ pub enum MachineEvent {
         /// The member whose statement changed.
         by: MemberId,
     },
-    /// The operator confirms that pods still exist, after this member has reported that nothing
-    /// responds at their addresses.
-    OwnersExist { owners: Vec<Uid> },
+    /// The operator says of each pod whether it still exists, after this member has reported that
+    /// nothing responds at its address.
+    OwnersExist { owners: Vec<(Uid, bool)> },
 }
 
 /// A protocol state machine without I/O. A driver passes it network and timer events, and carries

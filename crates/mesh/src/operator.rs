@@ -94,8 +94,8 @@ pub struct OperatorMachine {
     /// them itself.
     suspects_without_verdict: SuspectsWithoutVerdict,
     unconfirmed_members: MembersToConfirmNewCell,
-    /// Members that cannot reach some of their pods, although Kubernetes still lists those pods.
-    /// The operator stays connected to these members to confirm that the pods exist.
+    /// Members that cannot reach some of their pods. The operator stays connected to these members
+    /// to tell them whether the pods exist.
     members_with_absent_pods: BTreeSet<Uid>,
     load_polls: loads::LoadPolls,
     trust_poll: rotation::TrustedKeysPoll,

@@ -335,12 +335,12 @@ pub enum Frame {
         #[serde(deserialize_with = "bounded::deserialize_list::<_, _, LOAD_REPORT_OWNERS_MAX>")]
         Vec<(Uid, ServerMemory)>,
     ),
-    /// The operator confirms that Kubernetes still lists these pods at their addresses. It sends
-    /// this frame only to a member that has reported them as absent, and which therefore knows the
+    /// Whether Kubernetes still lists each of these pods at its address. The operator sends this
+    /// frame only to a member that has reported the pods as absent, and which therefore knows the
     /// frame. So the frame needs no new wire version.
     OwnersExist(
         #[serde(deserialize_with = "bounded::deserialize_list::<_, _, TAGS_PER_STATEMENT_MAX>")]
-        Vec<Uid>,
+        Vec<(Uid, bool)>,
     ),
 }
 

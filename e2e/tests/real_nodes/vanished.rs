@@ -27,13 +27,21 @@ use crate::{DEADLINE, NODES};
 /// Twice as long as an address needs to vanish.
 const BLIP: Duration = Duration::from_secs(8);
 
+/// What the agents see of the pods that are deleted.
+#[derive(Clone, Copy)]
+enum Deletion {
+    ClosedPortFirst,
+    /// Only silence, as if each pod had ended between two probes.
+    Silent,
+}
+
 pub async fn run(fixture: &mut Fixture) -> Result<()> {
     let fixture = &*fixture;
     fallback::deploy(fixture, None).await?;
     fixture
         .without_operator(async || {
             blips(fixture).await?;
-            stranger(fixture).await.map(drop)
+            stranger(fixture, Deletion::ClosedPortFirst).await.map(drop)
         })
         .await?;
     APP.scale(&fixture.test_cluster, PODS).await?;
@@ -42,15 +50,17 @@ pub async fn run(fixture: &mut Fixture) -> Result<()> {
     let one_pod = &pods(fixture).await?[..1];
     block_probes(fixture, one_pod).await?;
     all_pods_serve(fixture, "a policy for one pod, while paused").await?;
+    stranger(fixture, Deletion::Silent).await?;
 
     fallback::patch(
         fixture,
         &json!({"paused": null, "router": {"fallback": HEADLESS}}),
     )
     .await?;
+    APP.scale(&fixture.test_cluster, PODS).await?;
     APP.roll_routers(&fixture.test_cluster).await?;
     let failed = fixture
-        .without_operator(async || stranger(fixture).await)
+        .without_operator(async || stranger(fixture, Deletion::ClosedPortFirst).await)
         .await?;
     ensure!(failed == 0, "{failed} requests have failed with a fallback");
     fallback::remove(fixture).await
@@ -77,17 +87,30 @@ async fn blips(fixture: &Fixture) -> Result<()> {
     all_pods_serve(fixture, "a partition").await
 }
 
-/// Drops all packets from the agents to these pods for a while.
-async fn block_probes(fixture: &Fixture, pods: &[Pod]) -> Result<()> {
+/// Drops all packets from the agents to these pods while `work` runs.
+async fn without_probes<T>(
+    fixture: &Fixture,
+    pods: &[Pod],
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let agents = fixture.test_cluster.agents(APP.0).await?;
     let sources = Vec::from_iter(agents.iter().map(|agent| agent.ip.to_string())).join(",");
     let targets = Vec::from_iter(pods.iter().map(|pod| pod.address.ip().to_string())).join(",");
     let rule = format!("--source {sources} --destination {targets} --jump DROP");
     on_all_nodes(fixture, "--insert", &rule)?;
-    sleep(BLIP).await;
-    let map = http::get(&agents[0].api("/v1/map")).await;
+    let outcome = work.await;
     on_all_nodes(fixture, "--delete", &rule)?;
-    let (_, map) = map?;
+    outcome
+}
+
+/// Blocks the probes of these pods for a while, and checks that no address vanishes.
+async fn block_probes(fixture: &Fixture, pods: &[Pod]) -> Result<()> {
+    let agents = fixture.test_cluster.agents(APP.0).await?;
+    let (_, map) = without_probes(fixture, pods, async {
+        sleep(BLIP).await;
+        http::get(&agents[0].api("/v1/map")).await
+    })
+    .await?;
     ensure!(
         map.contains("unhealthy") && !map.contains("vanishedSlots"),
         "{map}"
@@ -115,17 +138,23 @@ async fn all_pods_serve(fixture: &Fixture, after: &str) -> Result<()> {
 
 /// Deletes two pods, which is too many for provisional owners, and gives the address of one to
 /// another pod. Returns how many requests fail afterwards.
-async fn stranger(fixture: &Fixture) -> Result<u64> {
+async fn stranger(fixture: &Fixture, deletion: Deletion) -> Result<u64> {
     let (before, router) = (pods(fixture).await?, fallback::router(fixture).await?);
     let clients = Clients::on(&fixture.test_cluster, NODES.into()).await?;
-    fixture
-        .kubectl(&["scale", "deployment", APP.0, "--replicas=1"])
-        .await?;
-    let left = wait::until("the pods to be deleted", DEADLINE, async || {
-        let mut left = pods(fixture).await?;
-        Ok(left.pop().filter(|_| left.is_empty()))
-    })
-    .await?;
+    let scale_in = async {
+        fixture
+            .kubectl(&["scale", "deployment", APP.0, "--replicas=1"])
+            .await?;
+        wait::until("the pods to be deleted", DEADLINE, async || {
+            let mut left = pods(fixture).await?;
+            Ok(left.pop().filter(|_| left.is_empty()))
+        })
+        .await
+    };
+    let left = match deletion {
+        Deletion::ClosedPortFirst => scale_in.await?,
+        Deletion::Silent => without_probes(fixture, &before, scale_in).await?,
+    };
     let deleted = before
         .iter()
         .find(|pod| pod.uid != left.uid)

@@ -63,7 +63,7 @@ fn a_response_revives_a_vanished_address_only_after_a_confirmation() {
     assert_eq!(agent.probe(60, false), [ProbeResult::Vanished(pod(0))]);
     agent
         .absences
-        .record_pods_confirmed_to_exist(agent.now, &[pod(0)]);
+        .record_pod_existence(agent.now, &[(pod(0), true)]);
     assert_eq!(agent.probe(1, false), []);
 }
 
@@ -75,7 +75,7 @@ fn a_confirmed_pod_vanishes_when_the_confirmations_end() {
         assert_eq!(agent.probe(1, true), [ProbeResult::Absent(pod(0))]);
         agent
             .absences
-            .record_pods_confirmed_to_exist(agent.now, &[pod(0)]);
+            .record_pod_existence(agent.now, &[(pod(0), true)]);
     }
     assert_eq!(agent.probe(5, true), [ProbeResult::Vanished(pod(0))]);
 }
@@ -95,9 +95,27 @@ fn pods_that_fall_silent_together_have_not_vanished_even_if_the_others_follow_la
         agent.silent = [pod(0)].into();
         agent.probe(4, true);
         agent.silent = (0..silent).map(pod).collect();
-        assert_eq!(agent.probe(60, true), [], "{silent} of {owners}");
+        let absent = [ProbeResult::Absent(pod(0))];
+        assert_eq!(agent.probe(60, true), absent, "{silent} of {owners}");
         agent.silent = [pod(0)].into();
-        assert_eq!(agent.probe(10, true), [], "the policy ends later here");
+        assert_eq!(agent.probe(10, true), absent, "the policy ends later here");
+    }
+}
+
+#[test]
+fn pods_that_fall_silent_together_have_vanished_if_the_operator_says_that_they_are_deleted() {
+    for (owners, silent) in [(1, 1), (3, 2)] {
+        let mut agent = Agent::new(owners);
+        agent.silent = (0..silent).map(pod).collect();
+        assert_eq!(agent.probe(10, true), [ProbeResult::Absent(pod(0))]);
+        agent
+            .absences
+            .record_pod_existence(agent.now, &[(pod(0), false)]);
+        assert_eq!(agent.probe(60, false), [ProbeResult::Vanished(pod(0))]);
+        agent
+            .absences
+            .record_pod_existence(agent.now, &[(pod(0), true)]);
+        assert_eq!(agent.probe(10, true), [ProbeResult::Absent(pod(0))]);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Confirms to members that pods which they cannot reach still exist. This needs no new map, so it
+//! Tells members whether the pods that they cannot reach still exist. This needs no new map, so it
 //! continues while the cluster is paused.
 
 use std::collections::BTreeMap;
@@ -11,14 +11,15 @@ use crate::owners::owners_with_unresponsive_address;
 use crate::wire::Frame;
 
 impl OperatorMachine {
-    /// Tells members which of the pods that they report as absent still exist, according to
-    /// `exists`. A confirmation expires, so call this each second. A member that is not connected
-    /// yet gets one from a later call.
-    pub fn confirm_unresponsive_pods_exist(&mut self, exists: impl Fn(&Owner) -> bool) {
-        let mut by_member: BTreeMap<Uid, Vec<Uid>> = BTreeMap::new();
+    /// Tells members whether the pods that they report as absent still exist, unless `exists`
+    /// returns `None`. A confirmation expires, so call this each second. A member that is not
+    /// connected yet gets its answer from a later call.
+    pub fn tell_whether_absent_pods_exist(&mut self, exists: impl Fn(&Owner) -> Option<bool>) {
+        let mut by_member: BTreeMap<Uid, Vec<(Uid, bool)>> = BTreeMap::new();
         for (member, owner) in owners_with_unresponsive_address(self.map(), &self.statements) {
-            if exists(owner) {
-                by_member.entry(member.uid).or_default().push(owner.uid);
+            if let Some(exists) = exists(owner) {
+                let answers = by_member.entry(member.uid).or_default();
+                answers.push((owner.uid, exists));
             }
         }
         self.members_with_absent_pods = by_member.keys().copied().collect();

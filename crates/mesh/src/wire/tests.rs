@@ -71,7 +71,7 @@ fn samples() -> [Frame; 20] {
             Vec::new(),
             vec![(Uid::NIL, ServerMemory::default())],
         ),
-        Frame::OwnersExist(vec![Uid::NIL]),
+        Frame::OwnersExist(vec![(Uid::NIL, true)]),
     ]
 }
 

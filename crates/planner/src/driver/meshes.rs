@@ -54,12 +54,14 @@ impl ObservationRequest {
         mesh.set_load_poll_interval(self.load_poll_interval);
         mesh.set_holds_leader_lease(self.has_lease);
         mesh.probe_unready_members(now, &self.unready_members);
-        // The operator confirms pods only while it holds its Lease. Without the Lease, it may be
-        // cut off from the API server and miss a pod's deletion.
-        mesh.confirm_unresponsive_pods_exist(|owner| {
-            self.inventory
-                .selected_pod(owner.uid)
-                .is_some_and(|pod| self.has_lease && !pod.ending && pod.address == owner.address)
+        // The operator answers only while it holds its Lease. Without the Lease, it may be cut off
+        // from the API server and miss a pod's deletion.
+        mesh.tell_whether_absent_pods_exist(|owner| {
+            self.has_lease.then(|| {
+                self.inventory
+                    .selected_pod(owner.uid)
+                    .is_some_and(|pod| !pod.ending && pod.address == owner.address)
+            })
         });
         MeshObservation::from_mesh(mesh, now)
     }
