@@ -27,7 +27,8 @@ const AGENTS_CLASS: &str = "named-agents";
 const PER_SECOND: u32 = 20;
 /// The harness has a network of its own, so this port is free.
 const HAPROXY: &str = "127.0.0.1:8404";
-/// Responds with its name. On SIGTERM, it closes its port and finishes its requests.
+/// Responds with its name. On SIGTERM, it closes its port, finishes its requests, and runs on for
+/// the seconds in its second argument.
 const SERVER: &str = r#"
 import http.server, signal, socket, sys, threading, time
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -41,6 +42,7 @@ server = Server(("", int(sys.argv[1])), Handler)
 signal.signal(signal.SIGTERM, lambda *_: threading.Thread(target=server.shutdown).start())
 server.serve_forever(0.05)
 server.server_close()
+time.sleep(int(sys.argv[2]))
 "#;
 
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +53,7 @@ enum Cause {
 }
 
 pub async fn run(fixture: &mut Fixture) -> Result<()> {
-    deploy(fixture, Some(HEADLESS)).await?;
+    deploy(fixture, Some(HEADLESS), Duration::ZERO).await?;
     let _haproxy = start_haproxy(fixture).await?;
     for (cause, lag_seconds) in [
         (Cause::Paused, 0),
@@ -253,7 +255,7 @@ listen pods
 }
 
 /// Runs a pod on each node, with an ordinary and a headless Service, behind routers.
-pub async fn deploy(fixture: &Fixture, fallback: Option<&str>) -> Result<()> {
+pub async fn deploy(fixture: &Fixture, fallback: Option<&str>, exit_delay: Duration) -> Result<()> {
     let labels = json!({"app": APP.0});
     let selector = json!({"matchLabels": labels});
     let service = |name: &str, cluster_ip: Option<&str>| {
@@ -264,7 +266,7 @@ pub async fn deploy(fixture: &Fixture, fallback: Option<&str>) -> Result<()> {
     };
     let container = json!({
         "name": "server", "image": PYTHON.name,
-        "command": ["python3", "-c", SERVER, PORT.to_string()],
+        "command": ["python3", "-c", SERVER, PORT.to_string(), exit_delay.as_secs().to_string()],
         "readinessProbe": {"tcpSocket": {"port": PORT}, "periodSeconds": 1},
     });
     let deployment = Deployment::new(APP.0, PODS, container)

@@ -26,6 +26,9 @@ use crate::{DEADLINE, NODES};
 
 /// Twice as long as an address needs to vanish.
 const BLIP: Duration = Duration::from_secs(8);
+/// How long a terminating pod keeps its address with its port closed, so that a probe finds the
+/// closed port. Without an operator, nothing else tells the deletion of most pods from a policy.
+const EXIT_DELAY: Duration = Duration::from_secs(2);
 
 /// What the agents see of the pods that are deleted.
 #[derive(Clone, Copy)]
@@ -37,7 +40,7 @@ enum Deletion {
 
 pub async fn run(fixture: &mut Fixture) -> Result<()> {
     let fixture = &*fixture;
-    fallback::deploy(fixture, None).await?;
+    fallback::deploy(fixture, None, EXIT_DELAY).await?;
     fixture
         .without_operator(async || {
             blips(fixture).await?;
