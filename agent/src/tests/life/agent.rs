@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ impl Agent {
             AgentPod {
                 name: name.clone(),
                 mesh: config.mesh_address(),
-                http: SocketAddr::from((LOCAL, config.http_port)),
+                http: SocketAddr::new(config.pod_ip, config.http_port),
             },
         );
         let (shutdown, ended) = oneshot::channel::<()>();
@@ -95,6 +96,8 @@ impl Agent {
                 };
                 crate::run::run_with_shutdown_timeouts(running, drain, shutdown)
                     .await
+                    // Most tests never join this thread, and would only time out.
+                    .inspect_err(|error| eprintln!("agent-{n} has ended: {error}"))
                     .map_err(|error| error.to_string())
             })
         });
@@ -133,16 +136,17 @@ impl Agent {
 
     /// A function that asks the agent, even while the agent ends.
     pub(in crate::tests) fn asker(&self) -> impl AsyncFn(&str) -> (u16, Value) + use<> {
-        let port = self.config.http_port;
+        let address = SocketAddr::new(self.config.pod_ip, self.config.http_port);
         async move |path| {
-            let (status, body) = get(port, path).await;
+            let (status, body) = get(address, path).await;
             (status, serde_json::from_str(&body).unwrap_or(Value::Null))
         }
     }
 
     /// Each series of the metrics with its value.
     pub(in crate::tests) async fn metrics(&self) -> BTreeMap<String, f64> {
-        let (_, text) = get(self.config.metrics_port, "/metrics").await;
+        let address = SocketAddr::new(self.config.pod_ip, self.config.metrics_port);
+        let (_, text) = get(address, "/metrics").await;
         text.lines()
             .filter(|line| !line.starts_with('#'))
             .filter_map(|line| line.rsplit_once(' '))
@@ -152,9 +156,9 @@ impl Agent {
 }
 
 /// Sends a request; the status is 0 when no answer comes.
-async fn get(port: u16, path: &str) -> (u16, String) {
+async fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let asking = async {
-        let mut stream = TcpStream::connect((LOCAL, port)).await?;
+        let mut stream = TcpStream::connect(address).await?;
         let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut text = String::new();
@@ -170,11 +174,21 @@ async fn get(port: u16, path: &str) -> (u16, String) {
     (status.unwrap_or(0), body.to_owned())
 }
 
+/// Returns a loopback address for one agent. On a shared address, another test could take a free
+/// port before the agent binds it.
+fn next_pod_ip() -> Ipv4Addr {
+    static AGENT_COUNT: AtomicU32 = AtomicU32::new(1);
+    let process = std::process::id() % (1 << 13);
+    let agent = AGENT_COUNT.fetch_add(1, Ordering::Relaxed) % (1 << 10);
+    Ipv4Addr::from_bits(Ipv4Addr::new(127, 128, 0, 0).to_bits() | (process << 10) | agent)
+}
+
 pub(crate) fn config(operator: &Operator, name: &str, uid: Uid) -> Config {
+    let ip = next_pod_ip();
     // Keeps all sockets open until every port is known, so that the ports differ.
-    let udp = UdpSocket::bind((LOCAL, 0)).unwrap();
+    let udp = UdpSocket::bind((ip, 0)).unwrap();
     let [http, metrics] = [0, 0]
-        .map(|port| TcpListener::bind((LOCAL, port)).unwrap())
+        .map(|port| TcpListener::bind((ip, port)).unwrap())
         .each_ref()
         .map(|tcp| tcp.local_addr().unwrap().port());
     Config::from_arguments([
@@ -183,7 +197,7 @@ pub(crate) fn config(operator: &Operator, name: &str, uid: Uid) -> Config {
         format!("--cluster-uid={}", operator.cluster),
         format!("--pod-name={name}"),
         format!("--pod-uid={uid}"),
-        format!("--pod-ip={LOCAL}"),
+        format!("--pod-ip={ip}"),
         format!("--node-name=node-of-{name}"),
         format!("--trust-dir={}", operator.folder.path().display()),
         format!("--token-file={}/token", operator.folder.path().display()),
