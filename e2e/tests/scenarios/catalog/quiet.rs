@@ -174,8 +174,13 @@ pub const QUIET: &[Scenario] = &[
     },
     Scenario {
         name: "valkey_stalled_replica", tier: Rest, groups: &[], needs: &[Valkey],
-        description: "a Valkey replica that is behind waits for its primary's disk, or the loss is reported",
+        description: "a Valkey replica that is behind waits for its primary's disk, and no write is lost",
         run: |cluster| Box::pin(valkey::store::copies::stalled_replica(cluster)),
+    },
+    Scenario {
+        name: "valkey_cut_replica", tier: Rest, groups: &[], needs: &[Valkey],
+        description: "a Valkey replica that is behind replaces a primary that stays down, and the loss is reported",
+        run: |cluster| Box::pin(valkey::store::copies::cut_replica(cluster)),
     },
     Scenario {
         name: "valkey_cures_scale_in", tier: Long, groups: &[VALKEY_CURES], needs: &[Valkey],

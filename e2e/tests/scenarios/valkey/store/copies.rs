@@ -72,7 +72,7 @@ pub async fn new_primary(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// A primary crashes while its replica is behind. It restarts, and the second time it does not.
+/// A primary crashes while its replica is behind, and restarts.
 pub async fn stalled_replica(test_cluster: &mut TestCluster) -> Result<()> {
     let nodes = test_cluster.add_nodes("stalled", NODES).await?;
     let store = Store::create(test_cluster, 2, "primaries: 1").await?;
@@ -99,11 +99,31 @@ pub async fn stalled_replica(test_cluster: &mut TestCluster) -> Result<()> {
     })
     .await?;
     let shards = store.paired(2, 1).await?;
-    let (primary, replica) = pairs(&shards)?[0];
+    let (primary, _) = pairs(&shards)?[0];
     let left: usize = ask(primary, &["LLEN", "list"]).await?;
     println!("  the primary restarted: {left} of {LARGE_WRITES} writes are left");
     ensure!(left == LARGE_WRITES, "writes were lost");
     store.ensure_no_loss_is_reported().await?;
+    store.delete().await?;
+    nodes.remove().await;
+    Ok(())
+}
+
+/// A primary crashes while its replica is cut off, and stays down.
+///
+/// The store is a new one, so that its replica is ready because an agent has seen it in sync. Just
+/// after a switchover, the former primary is ready only because it had the keys. If it is cut off
+/// then, it may rightly stop being ready at once, and the slots wait for the primary's disk.
+pub async fn cut_replica(test_cluster: &mut TestCluster) -> Result<()> {
+    let nodes = test_cluster.add_nodes("cut-replica", NODES).await?;
+    let store = Store::create(test_cluster, 2, "primaries: 1").await?;
+    let shards = store.fill(2, 1).await?;
+    let (primary, replica) = pairs(&shards)?[0];
+    wait::until("the replica to have all keys", DEADLINE, async || {
+        let keys: usize = ask(replica, &["DBSIZE"]).await?;
+        Ok((keys == KEYS).then_some(()))
+    })
+    .await?;
 
     set_primaryauth(std::slice::from_ref(replica), "wrong").await?;
     ask::<()>(replica, &["CLIENT", "KILL", "TYPE", "primary"]).await?;
