@@ -20,10 +20,15 @@ impl TestCluster {
     /// # Errors
     /// When the API does not answer.
     pub async fn cells(&self, cluster: &str) -> Result<Vec<String>> {
+        let records = self.cell_records(cluster).await?;
+        Ok(records.iter().map(ResourceExt::name_any).collect())
+    }
+
+    async fn cell_records(&self, cluster: &str) -> Result<Vec<GossipCell>> {
         let cells: Api<GossipCell> = Api::namespaced(self.plane.client(), NAMESPACE);
         let label = format!("{}={cluster}", names::LABEL_CLUSTER);
         let list = cells.list(&ListParams::default().labels(&label)).await?;
-        Ok(list.items.iter().map(ResourceExt::name_any).collect())
+        Ok(list.items)
     }
 
     /// Changes `cells.maxMembers`, and nothing else.
@@ -49,8 +54,8 @@ impl TestCluster {
             .map(drop)
     }
 
-    /// Waits until exactly so many cells have a record and every agent is in one of them; returns
-    /// the agents of each cell.
+    /// Waits until no split or merge is in progress, exactly so many cells have a record, and every
+    /// agent is in one of them; returns the agents of each cell.
     ///
     /// # Errors
     /// When the deadline passes, with what is missing.
@@ -61,7 +66,13 @@ impl TestCluster {
         count: usize,
     ) -> Result<BTreeMap<String, Vec<&'a Agent>>> {
         wait::until(&format!("{count} cells on record"), DEADLINE, async || {
-            let cells = self.cells(cluster).await?;
+            let records = self.cell_records(cluster).await?;
+            // A split writes its successors one by one, so the old cell and the first successor can
+            // look like its result.
+            if let Some(old) = records.iter().find(|cell| !cell.spec.delegation.is_empty()) {
+                bail!("{} is still splitting or merging", old.name_any());
+            }
+            let cells = Vec::from_iter(records.iter().map(ResourceExt::name_any));
             let mut members: BTreeMap<String, Vec<&Agent>> = BTreeMap::new();
             for agent in agents {
                 let cell = agent.cell().await?;
