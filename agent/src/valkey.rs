@@ -24,6 +24,7 @@ mod load;
 mod pause;
 mod problems;
 mod server;
+mod stalls;
 mod survey;
 mod witness;
 

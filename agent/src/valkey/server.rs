@@ -34,6 +34,7 @@ use super::connection::{
 };
 use super::desired::desired_server_state;
 use super::handover::MigrationProgress;
+use super::stalls::AgentStallDetector;
 use super::survey::OtherServerQuerier;
 use super::witness::PrimaryWatcher;
 use super::{load, problems};
@@ -77,6 +78,7 @@ pub(super) struct ServerTask {
     follower: ServerReconciler,
     peer_querier: OtherServerQuerier,
     primary_watcher: PrimaryWatcher,
+    stalls: AgentStallDetector,
     /// The moves in progress from this server, by the node ID of their target.
     migrations_by_target: BTreeMap<String, MigrationProgress>,
     /// The backoff for failed changes of the server's role.
@@ -125,6 +127,7 @@ impl ServerTask {
             follower: ServerReconciler::default(),
             peer_querier: OtherServerQuerier::default(),
             primary_watcher: PrimaryWatcher::default(),
+            stalls: AgentStallDetector::new(),
             migrations_by_target: BTreeMap::new(),
             role_change_backoff: RetryBackoff::default(),
             lacks_slots_since: None,
@@ -145,6 +148,7 @@ impl ServerTask {
     pub(super) async fn run(mut self) {
         let mut tables = self.shared.subscribe_to_table();
         let mut connection = None;
+        let _ticks = AbortOnDropHandle::new(tokio::spawn(self.stalls.clone().run()));
         loop {
             let table = tables.borrow_and_update().clone();
             let desired = desired_server_state(&table, self.owner, self.address);
@@ -426,6 +430,9 @@ impl ServerTask {
         loop {
             self.primary_watcher
                 .pass_info_replies_to(&mut self.follower);
+            if let Some(ended_at) = self.stalls.last_stall_ended_at() {
+                self.follower.record_agent_stall(ended_at);
+            }
             match self.follower.advance_poll(clock::now(), desired, poll) {
                 PollStep::Done(decision) => return decision,
                 PollStep::QueryServers(addresses) => {

@@ -357,6 +357,13 @@ impl Servers {
         last
     }
 
+    /// The agent of `me` stands still for that long, and notices it.
+    pub(crate) fn stall_agent(&mut self, me: u8, seconds: u64) {
+        self.second += seconds;
+        let follower = self.followers.entry(me).or_default();
+        follower.record_agent_stall(instant_at_second(self.second));
+    }
+
     pub(crate) fn poll(
         &self,
         me: u8,

@@ -29,6 +29,7 @@ use crate::life::{OwnServerLiveness, PollFailure};
 use crate::missed_moves::MovesMissedByAbsentServers;
 use crate::replaced::{self, ReplacedServerCause};
 use crate::restarts::RestartKeyLossDetector;
+use crate::stall::LastAgentStall;
 use crate::steps::{ClusterCommandPlanner, OwnServerConditions};
 use crate::survey::{ServerAnswer, ServerSurvey};
 use crate::sync::{IN_SYNC_LAG_MAX, ReplicaSyncTracker};
@@ -43,6 +44,7 @@ pub struct ServerReconciler {
     step_planner: ClusterCommandPlanner,
     replica_sync: ReplicaSyncTracker,
     offset_histories: PrimaryOffsetHistories,
+    agent_stall: LastAgentStall,
     absences: ServerAbsenceTimers,
     missed_moves: MovesMissedByAbsentServers,
     last_answered_at: Option<Instant>,
@@ -173,6 +175,11 @@ impl ServerReconciler {
         self.offset_histories.record_primary_info(at, address, info);
     }
 
+    /// Records that the agent itself was not running for a while, until `ended_at`.
+    pub fn record_agent_stall(&mut self, ended_at: Instant) {
+        self.agent_stall.ended_at = Some(ended_at);
+    }
+
     /// Begins a poll with the `INFO` and `CLUSTER NODES` responses of the agent's own server.
     ///
     /// # Errors
@@ -240,7 +247,8 @@ impl ServerReconciler {
             }
         }
         for address in &survey.refused_addresses {
-            self.offset_histories.record_refused_connection(*address);
+            self.offset_histories
+                .record_refused_connection(*address, self.agent_stall);
         }
         let gate = CommandGate {
             now,
@@ -250,6 +258,7 @@ impl ServerReconciler {
             survey,
             replica_sync: &self.replica_sync,
             offset_histories: &self.offset_histories,
+            agent_stall: self.agent_stall,
             absences: &self.absences,
             missed_moves: &self.missed_moves,
             ever_listed_ids: self.step_planner.node_ids_ever_listed_in_map(),

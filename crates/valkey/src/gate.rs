@@ -53,6 +53,7 @@ use crate::desired::DesiredServerState;
 use crate::lag::PrimaryOffsetHistories;
 use crate::life::BlockingClientAction;
 use crate::missed_moves::MovesMissedByAbsentServers;
+use crate::stall::LastAgentStall;
 use crate::survey::{ServerAnswer, ServerSurvey};
 use crate::sync::ReplicaSyncTracker;
 use crate::topology::ClusterNode;
@@ -155,6 +156,7 @@ pub(crate) struct CommandGate<'a> {
     pub(crate) survey: &'a ServerSurvey,
     pub(crate) replica_sync: &'a ReplicaSyncTracker,
     pub(crate) offset_histories: &'a PrimaryOffsetHistories,
+    pub(crate) agent_stall: LastAgentStall,
     pub(crate) absences: &'a ServerAbsenceTimers,
     pub(crate) missed_moves: &'a MovesMissedByAbsentServers,
     /// The IDs of servers that a map lists or has listed.

@@ -7,7 +7,7 @@
 //! | | what the agent has seen | conclusion |
 //! |---|---|---|
 //! | 1 | the primary ran for [`REPLICA_BEHIND_AFTER`] with a write that the replica lacks | the replica is behind |
-//! | 2 | row 1, the primary had a log, and its node refuses connections to it | its restart is awaited, for [`PRIMARY_RESTART_WAIT`] |
+//! | 2 | row 1 or [a stall](crate::stall) of its own, the primary had a log, and its node refuses connections to it | its restart is awaited, for [`PRIMARY_RESTART_WAIT`] |
 //! | 3 | row 1, and the primary has restarted with a log as large as it was at some later offset than the replica's | its disk is newer |
 //!
 //! Row 3 proves that the disk has everything that the replica has, including every write that
@@ -20,6 +20,7 @@ use std::time::Duration;
 use slotmesh_mesh::time::Instant;
 
 use crate::info::ServerInfo;
+use crate::stall::LastAgentStall;
 
 /// A replica counts as behind if it lacks a write of this age. A replica in sync lacks only the
 /// last few milliseconds, even under heavy writes.
@@ -45,6 +46,15 @@ struct ObservedPrimaryOffset {
     omits_base_file: bool,
 }
 
+/// The first connection to a primary that its node has refused.
+#[derive(Clone, Copy, Debug)]
+enum RefusedConnection {
+    /// The agent had been watching the primary until then.
+    WhileWatching,
+    /// The agent may have missed the primary's last writes, in a stall that ended at this time.
+    AfterStall(Instant),
+}
+
 /// The offsets that the agent has seen on a primary under one replication ID.
 #[derive(Clone, Debug)]
 struct PrimaryOffsetHistory {
@@ -57,14 +67,20 @@ struct PrimaryOffsetHistory {
     /// The observed offsets, oldest first.
     offsets: VecDeque<ObservedPrimaryOffset>,
     last_seen_at: Instant,
-    /// The primary's node has refused a connection to the server since `last_seen_at`.
-    has_refused_connection: bool,
+    /// Set if the primary's node has refused a connection to the server since `last_seen_at`.
+    refused_connection: Option<RefusedConnection>,
 }
 
 impl PrimaryOffsetHistory {
     /// The observed offsets that a replica at `offset` has not reached.
     fn offsets_after(&self, offset: u64) -> impl Iterator<Item = &ObservedPrimaryOffset> {
         self.offsets.iter().filter(move |seen| seen.offset > offset)
+    }
+
+    fn has_log(&self) -> bool {
+        self.offsets
+            .back()
+            .is_some_and(|seen| seen.append_only_file_bytes.is_some())
     }
 
     /// Whether a replica at `offset` lacks a write that the primary has had for
@@ -107,7 +123,7 @@ impl PrimaryOffsetHistories {
                 first_base_file_bytes: info.append_only_base_bytes.unwrap_or(0),
                 offsets: VecDeque::new(),
                 last_seen_at: now,
-                has_refused_connection: false,
+                refused_connection: None,
             });
         }
         if self.0.len() > OFFSET_HISTORIES_MAX {
@@ -116,8 +132,7 @@ impl PrimaryOffsetHistories {
         let Some(history) = self.0.back_mut() else {
             return;
         };
-        (history.last_seen_at, history.has_refused_connection) =
-            (now.max(history.last_seen_at), false);
+        (history.last_seen_at, history.refused_connection) = (now.max(history.last_seen_at), None);
         let offsets = &mut history.offsets;
         if offsets
             .back()
@@ -138,9 +153,22 @@ impl PrimaryOffsetHistories {
 
     /// Records that a connection to `address` was refused, which shows that the node is up. A
     /// single refusal is enough, because a process that is starting may miss a later query.
-    pub(crate) fn record_refused_connection(&mut self, address: SocketAddr) {
+    pub(crate) fn record_refused_connection(
+        &mut self,
+        address: SocketAddr,
+        agent_stall: LastAgentStall,
+    ) {
         if let Some(last) = self.0.back_mut().filter(|last| last.address == address) {
-            last.has_refused_connection = true;
+            // Only the first refusal counts, so that later stalls cannot prolong the wait.
+            last.refused_connection.get_or_insert(
+                agent_stall
+                    .ended_at
+                    .filter(|_| agent_stall.may_hide_lag_at(last.last_seen_at))
+                    .map_or(
+                        RefusedConnection::WhileWatching,
+                        RefusedConnection::AfterStall,
+                    ),
+            );
         }
     }
 
@@ -169,14 +197,17 @@ impl PrimaryOffsetHistories {
     /// Whether `replica` should wait for its primary to restart instead of taking over, because the
     /// primary's append-only file may have writes that it lacks (row 2 of the module's table).
     pub(crate) fn should_await_primary_restart(&self, now: Instant, replica: &ServerInfo) -> bool {
-        self.is_behind_persistent_primary(replica)
-            && self
-                .histories_since_replica_fell_behind(replica)
-                .next()
-                .is_some_and(|history| {
-                    history.has_refused_connection
-                        && now < history.last_seen_at + PRIMARY_RESTART_WAIT
-                })
+        self.0
+            .iter()
+            .filter(|history| history.replication_id == replica.replication_id)
+            .filter(|history| history.has_log())
+            .filter_map(|history| match history.refused_connection? {
+                RefusedConnection::WhileWatching => history
+                    .is_ahead_of(replica.replication_offset)
+                    .then_some(history.last_seen_at),
+                RefusedConnection::AfterStall(ended_at) => Some(ended_at.max(history.last_seen_at)),
+            })
+            .any(|since| now < since + PRIMARY_RESTART_WAIT)
     }
 
     /// Whether the size of the restarted primary's append-only file proves that it has every write

@@ -52,6 +52,7 @@ mod missed_moves;
 pub mod replaced;
 mod restarts;
 pub mod roles;
+mod stall;
 mod steps;
 mod survey;
 pub mod sync;

@@ -27,6 +27,7 @@ use slotmesh_mesh::time::Instant;
 use crate::demotion::FormerPrimaryDivergence;
 use crate::desired::DesiredServerState;
 use crate::info::{ReplicationLink, ServerInfo};
+use crate::stall::LastAgentStall;
 use crate::survey::{ServerAnswer, ServerSurvey};
 use crate::topology::{ClusterNode, Topology};
 
@@ -240,19 +241,20 @@ impl ReplicaSyncTracker {
     }
 
     /// Whether this agent has seen `replica` catch up with `primary` within [`IN_SYNC_LAG_MAX`],
-    /// and the replica has not lagged since then by as much as an append-only file can
+    /// and knows that the replica has not lagged since then by as much as an append-only file can
     /// (`APPEND_ONLY_FILE_LAG_MAX`).
     pub(crate) fn has_recently_caught_up(
         &self,
         now: Instant,
+        agent_stall: LastAgentStall,
         replica: &ClusterNode,
         primary: &ClusterNode,
     ) -> bool {
         self.progress.get(&replica.id).is_some_and(|progress| {
             progress.caught_up_with.as_ref() == Some(&primary.id)
-                && progress
-                    .last_catch_up
-                    .is_some_and(|(at, _)| now < at + IN_SYNC_LAG_MAX)
+                && progress.last_catch_up.is_some_and(|(at, _)| {
+                    now < at + IN_SYNC_LAG_MAX && !agent_stall.may_hide_lag_at(at)
+                })
         })
     }
 

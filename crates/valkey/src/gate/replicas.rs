@@ -10,11 +10,11 @@
 //! | 3 | the primary answers, and has other slots than the replica knows, has a later owner, or has not restarted behind the replica | wait |
 //! | 4 | the primary has restarted without any key, and all replicas that it hears were asked | `NewerCopyStays`; but wait while the map waits for a third pod's disk, and the replica cannot find the primary to sync from it |
 //! | 5 | the primary has restarted, the replica [is behind](crate::lag), and the primary's disk is newer or still loads | wait: the replica syncs from it |
-//! | 6 | the primary has restarted, and the agent saw the replica catch up within [`IN_SYNC_LAG_MAX`], and not fall behind the log since | `InSync` |
+//! | 6 | the primary has restarted, and the agent saw the replica catch up within [`IN_SYNC_LAG_MAX`], and not fall behind the log since, and has not [stalled](crate::stall) | `InSync` |
 //! | 7 | the primary has restarted without `appendonly`, and the replica is in sync | `InSync` |
 //! | 8 | the primary has restarted otherwise | wait: the replica syncs from it |
 //! | 9 | the primary is alive but silent, or so is another replica, which may have more writes | wait |
-//! | 10 | the primary has ended, the replica is behind, and its [restart is awaited](crate::lag) | wait |
+//! | 10 | the primary has ended, the replica is or may be behind, and its [restart is awaited](crate::lag) | wait |
 //! | 11 | the primary has ended, no later owner is known, and the replica is in sync, or as new as one that is | `InSync` |
 //! | 12 | a healthy server does not answer or is not joined with the replica, or another replica still loads | wait: a better copy may turn up |
 //! | 13 | the primary has ended | as [`super::silent`] says of it, the other replicas and later owners |
@@ -158,6 +158,7 @@ impl CommandGate<'_> {
         )?;
         if self.replica_sync.has_recently_caught_up(
             self.now,
+            self.agent_stall,
             replica.own_node(),
             primary.own_node(),
         ) {

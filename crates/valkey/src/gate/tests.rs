@@ -480,6 +480,26 @@ fn a_restarted_primary_keeps_its_log_if_that_is_newer_than_the_replica() {
 }
 
 #[test]
+fn an_agent_that_has_stalled_watches_again_before_it_prefers_a_replica_to_a_log() {
+    for agent in [1, 2] {
+        let takes_over_after = |watched_seconds, has_log| {
+            let mut servers = Servers::new().with_disks().after_initial_polls();
+            servers.kill(3);
+            servers.server_mut(1).info.is_persistent = has_log;
+            servers.poll_for_seconds(agent, 1);
+            servers.stall_agent(agent, 3);
+            servers.poll_for_seconds(agent, watched_seconds);
+            servers.restart(1);
+            takeover(&mut servers, agent, 1).is_some()
+        };
+        assert!(!takes_over_after(0, true));
+        assert!(!takes_over_after(1, true));
+        assert!(takes_over_after(2, true));
+        assert!(takes_over_after(0, false), "a snapshot may be much older");
+    }
+}
+
+#[test]
 fn a_replica_stays_ready_when_its_primary_dies_and_not_when_it_falls_behind() {
     let mut servers = Servers::new();
     let is_ready = |servers: &mut Servers, seconds| {

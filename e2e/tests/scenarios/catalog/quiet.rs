@@ -10,6 +10,7 @@ use super::{ALSO_LONG, CHANGES, Scenario, VALKEY_CHART, VALKEY_CURES, VALKEY_LAT
 use crate::needs::Need::{
     Curl, Namespaces, Nginx, PacketLoss, Peer, Prometheus, Python, Valkey, Varnish, Wget,
 };
+use crate::valkey::store::copies::Stalled;
 use crate::{
     agents_fail, agents_missing, all_pods_deleted, api_down, applied_again, backup_restored,
     beside_pods, changes, children, dead_owners, drain, groups, hand_edited, history, http_caches,
@@ -175,7 +176,17 @@ pub const QUIET: &[Scenario] = &[
     Scenario {
         name: "valkey_stalled_replica", tier: Rest, groups: &[], needs: &[Valkey],
         description: "a Valkey replica that is behind waits for its primary's disk, and no write is lost",
-        run: |cluster| Box::pin(valkey::store::copies::stalled_replica(cluster)),
+        run: |cluster| Box::pin(valkey::store::copies::stalled_replica(cluster, Stalled::Replica)),
+    },
+    Scenario {
+        name: "valkey_stalled_agent", tier: Rest, groups: &[], needs: &[Valkey],
+        description: "an agent that was stalled while a Valkey replica fell behind does not promote it",
+        run: |cluster| Box::pin(valkey::store::copies::stalled_replica(cluster, Stalled::ReplicaAndPrimarysAgent)),
+    },
+    Scenario {
+        name: "valkey_stalled_node", tier: Rest, groups: &[], needs: &[Valkey],
+        description: "a Valkey replica that was stalled together with its agent waits for its primary's disk",
+        run: |cluster| Box::pin(valkey::store::copies::stalled_replica(cluster, Stalled::ReplicaAndItsAgent)),
     },
     Scenario {
         name: "valkey_cut_replica", tier: Rest, groups: &[], needs: &[Valkey],

@@ -204,6 +204,37 @@ fn only_a_replica_that_is_behind_on_a_living_node_waits_for_a_restart() {
 }
 
 #[test]
+fn an_agent_that_has_just_stalled_waits_for_a_restart_but_only_once() {
+    let crashed_after = |watched_seconds, log_bytes| {
+        let mut servers = Servers::new().with_disks();
+        servers.kill(3);
+        servers.server_mut(1).info.append_only_file_bytes = log_bytes;
+        servers.poll_for_seconds(2, 2);
+        servers.stall_agent(2, 6);
+        servers.poll_for_seconds(2, watched_seconds);
+        servers.refusing.push(1);
+        failed_over(servers)
+    };
+    let takes_over = Some((address(2), KeySafetyReason::InSync));
+    assert_eq!(
+        takeover(&mut crashed_after(0, None), 2, 1),
+        takes_over,
+        "no log"
+    );
+    assert_eq!(
+        takeover(&mut crashed_after(2, Some(LOG_BYTES)), 2, 1),
+        takes_over,
+        "watched again"
+    );
+
+    let mut servers = crashed_after(0, Some(LOG_BYTES));
+    assert_eq!(takeover(&mut servers, 2, 1), None);
+    servers.stall_agent(2, 5);
+    assert_eq!(takeover(&mut servers, 2, 1), None);
+    assert_eq!(takeover(&mut servers, 2, 1), takes_over);
+}
+
+#[test]
 fn a_restarted_primary_stays_only_if_its_log_has_all_that_the_replica_has() {
     for (log_bytes, stays) in [(LOG_BYTES, true), (LOG_BYTES - 1, false)] {
         let mut servers = crashed_ahead(2, 1);

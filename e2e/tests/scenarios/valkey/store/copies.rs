@@ -72,12 +72,32 @@ pub async fn new_primary(test_cluster: &mut TestCluster) -> Result<()> {
     Ok(())
 }
 
+/// What stands still while a primary takes its last writes.
+#[derive(Clone, Copy)]
+pub enum Stalled {
+    Replica,
+    /// The agent resumes when the primary has restarted.
+    ReplicaAndPrimarysAgent,
+    /// The agent resumes while the primary is down.
+    ReplicaAndItsAgent,
+}
+
 /// A primary crashes while its replica is behind, and restarts.
-pub async fn stalled_replica(test_cluster: &mut TestCluster) -> Result<()> {
+pub async fn stalled_replica(test_cluster: &mut TestCluster, stalled: Stalled) -> Result<()> {
     let nodes = test_cluster.add_nodes("stalled", NODES).await?;
     let store = Store::create(test_cluster, 2, "primaries: 1").await?;
     let shards = store.fill(2, 1).await?;
     let (primary, replica) = pairs(&shards)?[0];
+    let agents = test_cluster.agents(NAME).await?;
+    let agent_of = |pod: &Pod| {
+        let agent = agents.iter().find(|agent| agent.node == pod.node);
+        agent.map(|agent| &agent.name).context("no agent")
+    };
+    match stalled {
+        Stalled::Replica => {}
+        Stalled::ReplicaAndPrimarysAgent => nodes.freeze(NAMESPACE, agent_of(primary)?)?,
+        Stalled::ReplicaAndItsAgent => nodes.freeze(NAMESPACE, agent_of(replica)?)?,
+    }
     nodes.freeze(NAMESPACE, &replica.name)?;
     let mut client = Connection::open(primary.address).await?;
     let value = "x".repeat(100_000);
@@ -92,12 +112,23 @@ pub async fn stalled_replica(test_cluster: &mut TestCluster) -> Result<()> {
         anyhow::Ok(info.get("run_id").context("no run_id")?.to_owned())
     };
     let before = process().await?;
-    nodes.kill(NAMESPACE, &primary.name)?;
-    nodes.return_pod(NAMESPACE, &replica.name)?;
+    if let Stalled::ReplicaAndItsAgent = stalled {
+        nodes.keep_down(NAMESPACE, &primary.name)?;
+        nodes.return_pod(NAMESPACE, &replica.name)?;
+        nodes.return_pod(NAMESPACE, agent_of(replica)?)?;
+        tokio::time::sleep(STALL).await;
+        nodes.return_pod(NAMESPACE, &primary.name)?;
+    } else {
+        nodes.kill(NAMESPACE, &primary.name)?;
+        nodes.return_pod(NAMESPACE, &replica.name)?;
+    }
     wait::until("the primary to restart", DEADLINE, async || {
         Ok((process().await? != before).then_some(()))
     })
     .await?;
+    if let Stalled::ReplicaAndPrimarysAgent = stalled {
+        nodes.return_pod(NAMESPACE, agent_of(primary)?)?;
+    }
     let shards = store.paired(2, 1).await?;
     let (primary, _) = pairs(&shards)?[0];
     let left: usize = ask(primary, &["LLEN", "list"]).await?;
