@@ -56,9 +56,8 @@ pub(crate) fn start(config: &Config, shared: &SharedHandle, metrics: &Metrics) {
     }
 }
 
-/// Starts a separate thread and runtime for the server tasks. Parsing a reply about thousands of
-/// slots takes so long that it would delay heartbeats on the main thread.
-async fn spawn_server_runtime() -> std::io::Result<Handle> {
+/// Starts a separate thread with a runtime of its own.
+async fn spawn_runtime(thread_name: &str) -> std::io::Result<Handle> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     let run = move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
@@ -69,7 +68,7 @@ async fn spawn_server_runtime() -> std::io::Result<Handle> {
         Err(error) => drop(sender.send(Err(error))),
     };
     std::thread::Builder::new()
-        .name("valkey".into())
+        .name(thread_name.into())
         .spawn(run)?;
     receiver.await.map_err(std::io::Error::other)?
 }
@@ -80,10 +79,17 @@ async fn supervise_server_tasks(
     shared: SharedHandle,
     metrics: Metrics,
 ) {
-    let runtime = spawn_server_runtime().await.unwrap_or_else(|error| {
+    // Parsing a reply about thousands of slots takes so long that it would delay heartbeats on the
+    // main thread. The periodic statistics would likewise delay the polls that decide a failover.
+    let runtime = spawn_runtime("valkey").await.unwrap_or_else(|error| {
         tracing::warn!(%error, "no thread for the Valkey servers: they share that of the mesh; \
             raise the pod's limit of processes");
         Handle::current()
+    });
+    let load_runtime = spawn_runtime("valkey-load").await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "no thread for Valkey's statistics: they can delay a failover; \
+            raise the pod's limit of processes");
+        runtime.clone()
     });
     let mut status = shared.subscribe_to_status();
     let mut servers: BTreeMap<(Uid, SocketAddr), AbortOnDropHandle<()>> = BTreeMap::new();
@@ -117,6 +123,7 @@ async fn supervise_server_tasks(
                         access.clone(),
                         shared.clone(),
                         metrics.clone(),
+                        load_runtime.clone(),
                     );
                     AbortOnDropHandle::new(runtime.spawn(server.run()))
                 });

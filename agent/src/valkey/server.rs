@@ -23,6 +23,7 @@ use slotmesh_valkey::{
     PollInProgress, PollStep, ReplicationLink, SERVER_UNRESPONSIVE_AFTER, ServerAnswer,
     ServerReconciler,
 };
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -94,6 +95,7 @@ pub(super) struct ServerTask {
     /// The task that polls the slot costs and memory usage. It runs only while the server is a
     /// primary.
     load_task: Option<AbortOnDropHandle<()>>,
+    load_runtime: Handle,
     memory: load::SharedServerMemory,
     /// Whether the map lists this server's pod as one whose data outlives it. This includes servers
     /// that only save snapshots.
@@ -116,6 +118,7 @@ impl ServerTask {
         access: Arc<ValkeyConnector>,
         shared: SharedHandle,
         metrics: Metrics,
+        load_runtime: Handle,
     ) -> Self {
         let unix_time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Self {
@@ -138,6 +141,7 @@ impl ServerTask {
             unix_time_at_clock_zero: unix_time
                 .saturating_sub(clock::now().saturating_since(Instant::ZERO)),
             load_task: None,
+            load_runtime,
             memory: Arc::default(),
             has_listed_disk: false,
             last_state: None,
@@ -308,15 +312,19 @@ impl ServerTask {
                 self.shared.clone(),
                 self.memory.clone(),
             );
-            self.load_task = Some(AbortOnDropHandle::new(tokio::spawn(task)));
+            self.load_task = Some(AbortOnDropHandle::new(self.load_runtime.spawn(task)));
         }
 
         let missing = desired.slots.difference(&own.own_node().slots).len();
         // Report no free memory while slots are still due to move to this server, because the last
         // measurement does not include their keys.
-        if let Some(memory) = self.memory.lock().as_mut().filter(|_| missing > 0) {
-            memory.free = 0;
-        }
+        let memory = {
+            let mut last = self.memory.lock();
+            if let Some(memory) = last.as_mut().filter(|_| missing > 0) {
+                memory.free = 0;
+            }
+            last.clone()
+        };
         let problem =
             self.most_serious_problem(desired, own, &decision, activity.is_migrating, missing);
         let is_alert = matches!(own.info.link, ReplicationLink::Lost(down_for) if down_for < FAST_POLLING_DURATION);
@@ -329,7 +337,7 @@ impl ServerTask {
             problem: done.err().or(problem).filter(|_| !desired.is_map_stale),
             findings: decision.findings,
             key_losses: self.recent_key_losses.clone(),
-            memory: self.memory.lock().clone(),
+            memory,
         };
         self.last_state = Some(state.clone());
         Some((
