@@ -95,7 +95,7 @@ pub async fn run(test_cluster: &mut TestCluster) -> Result<()> {
 
 /// Each request has its own connection, so that the Service spreads them.
 fn send(front: SocketAddr) -> Requests {
-    Requests::by(PER_SECOND, move |key| {
+    Requests::at_full_rate(PER_SECOND, move |key| {
         routed::get(format!("http://{front}/key-{key}"))
     })
 }

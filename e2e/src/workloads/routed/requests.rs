@@ -36,15 +36,36 @@ impl Requests {
         })
     }
 
-    /// Calls `ask` so many times a second, with the number of a key.
+    /// Calls `ask` so many times a second, with the number of a key. On a busy machine it makes
+    /// fewer calls, so that they do not pile up in the harness.
     pub fn by<F>(per_second: u32, ask: impl Fn(u32) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<String>> + Send + 'static,
+    {
+        Self::start(per_second, MissedTickBehavior::Delay, ask)
+    }
+
+    /// Like [`by`](Self::by), but catches up on late calls. It is for tests that depend on the
+    /// rate.
+    pub fn at_full_rate<F>(per_second: u32, ask: impl Fn(u32) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<String>> + Send + 'static,
+    {
+        Self::start(per_second, MissedTickBehavior::Burst, ask)
+    }
+
+    fn start<F>(
+        per_second: u32,
+        when_late: MissedTickBehavior,
+        ask: impl Fn(u32) -> F + Send + 'static,
+    ) -> Self
     where
         F: Future<Output = Result<String>> + Send + 'static,
     {
         let (stop, mut stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             let mut ticks = interval(Duration::from_secs(1) / per_second);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            ticks.set_missed_tick_behavior(when_late);
             let (mut served, mut running) = (Served::default(), JoinSet::new());
             let mut keys = (0..ROOMS).cycle();
             loop {
