@@ -5,7 +5,7 @@
 mod tests;
 
 use std::panic::AssertUnwindSafe;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use futures::FutureExt;
@@ -138,7 +138,7 @@ pub fn report_skip(name: &str, reason: &str) -> Outcome {
 /// that has passed.
 pub async fn run_and_report(name: &str, run: impl Future<Output = Result<()>>) -> Outcome {
     println!("scenario {name}");
-    let begun = Instant::now();
+    let (begun, waited_before) = (Instant::now(), time_waiting_for_cpu());
     // A scenario may panic, as tests do; the others still run.
     let result = AssertUnwindSafe(run)
         .catch_unwind()
@@ -152,9 +152,21 @@ pub async fn run_and_report(name: &str, run: impl Future<Output = Result<()>>) -
         }
         Err(error) => {
             println!("scenario {name}: FAILED after {seconds:.1} s: {error:#}");
+            if let (Some(before), Some(after)) = (waited_before, time_waiting_for_cpu()) {
+                let percent = 100.0 * after.saturating_sub(before).as_secs_f64() / seconds;
+                println!("  the harness waited for a CPU for {percent:.0} % of that time");
+            }
             Outcome::Failed(format!("{error:#}"))
         }
     }
+}
+
+/// How long this thread has been runnable without running. The thread plays the kubelets and the
+/// clients, so their timeouts include this time.
+fn time_waiting_for_cpu() -> Option<Duration> {
+    let times = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    let nanoseconds = times.split(' ').nth(1)?.parse().ok()?;
+    Some(Duration::from_nanos(nanoseconds))
 }
 
 /// Prints how many scenarios passed, and repeats the failures, because people read the last lines
